@@ -241,6 +241,11 @@ func (b *Backend) prepareHolder(s *session, ttl time.Duration) (newest uint64, e
 		}
 	}
 	if !tokens.transactions {
+		jumped := sent[1].rows
+		if len(jumped) == 0 {
+			return 0, errOutOfStep
+		}
+		s.jumps = jumped[len(jumped)-1][0]
 		newest, err = drawn(sent[len(sent)-1])
 	}
 	if err == nil && fallen {

@@ -32,6 +32,7 @@ type session struct {
 	started   string // when that process began, in seconds: numbers of processes come again. Empty if the user may not know
 	holds     bool   // it is there to hold locks
 	mark      int64  // then behind a pooler it has this advisory lock, by which it is known
+	jumps     string // the advisory lock that it shares if it draws from the sequence: see tokens.jump
 	breaksOff bool   // reading can be broken off and goes on afterwards: with sockets, but not with every tunnel
 	notify    func(payload string)
 

@@ -20,9 +20,12 @@ type tokens struct {
 // tokenStep is from one value of the sequence to the next. Those in between are for grants that come between two draws, because a lock is passed on.
 const tokenStep = 16
 
-// jump is by how much at least the sequence goes on where nobody can tell what a crash has made it forget. As a rule the server's clock takes it
-// further: up to 62,500 draws a second stay behind its microseconds. With a greater jump, a server that restarts often would be ahead of its clock.
-const jump = 10_000 * tokenStep
+// Where nobody can tell what a crash has made it forget, the sequence jumps to the server's time in microseconds: up to 62,500 draws a second stay
+// behind that. It goes on by so much at least:
+const (
+	shortJump = 1_000 * tokenStep   // if it is behind the clock
+	longJump  = 100_000 * tokenStep // if not: more than are drawn in the moment before the server has written them
+)
 
 const greatestToken = 1<<53 - 1
 
@@ -97,12 +100,35 @@ func codeOf(err error) string {
 	return ""
 }
 
-// holderStatements make a session ready to hold locks.
+// jump is the first statement of a session that draws tokens. Its last row names the shared lock which the session keeps for as long as it does.
 //
 // A session that finds nobody else's shared lock on jumps is the first since the server started, because a crash ends all
 // sessions: so it jumps. The jump is on disk before its transaction lets the lock go, and only then do others get their
 // shared one. It asks the sequence for a value before that, because a session that fails while a migration has the sequence must
 // not have looked like the first. Where tokens were seen to fall, because somebody has set the sequence back, it jumps in any case.
+//
+// A short jump waits until the clock has room for it, 16 ms at most. Programs that come quickly one after the other would else carry the
+// sequence ever further ahead, and tokens would fall when it is lost.
+func (t tokens) jump(fallen bool) string {
+	const now = "(extract(epoch FROM clock_timestamp()) * 1000000)::int8"
+	next := "nextval(" + t.sequence + ")"
+	room := fmt.Sprintf("pg_sleep((least(%s - %s, 0) + %d) / 1e6)", next, now, shortJump)
+	goal := fmt.Sprintf("greatest(%[1]s + CASE WHEN %[1]s < %[2]s THEN %[3]d ELSE %[4]d END, %[2]s)", next, now, shortJump, longJump)
+	return fmt.Sprintf("SELECT CASE WHEN %[1]s IS NOT NULL THEN CASE WHEN %[2]t OR pg_try_advisory_xact_lock(%[3]s) THEN "+
+		"CASE WHEN %[4]s IS NOT NULL THEN setval(%[5]s, %[6]s) END END END; SELECT %[3]s, pg_advisory_lock_shared(%[3]s)",
+		next, fallen, t.jumps, room, t.sequence, goal)
+}
+
+// unlockAll is the statement that lets all locks of a session go but the one that keeps others from jumping: a jump reads the sequence and then sets it,
+// which would take back what the session draws in between.
+func (s *session) unlockAll() string {
+	if s.jumps == "" {
+		return "SELECT pg_advisory_unlock_all()"
+	}
+	return fmt.Sprintf("SELECT pg_advisory_xact_lock_shared(%[1]s), pg_advisory_unlock_all(), pg_advisory_lock_shared(%[1]s)", s.jumps)
+}
+
+// holderStatements make a session ready to hold locks.
 func (t tokens) holderStatements(fallen bool) (statements []string) {
 	// The token is drawn after the grant, in the same statement. Nested CASEs, because AND promises no order; OFFSET 0, so
 	// that the planner does not call the functions twice. Locks named by NULL are left alone: $4 and $5 may be, which are the mark that was left.
@@ -119,9 +145,7 @@ func (t tokens) holderStatements(fallen bool) (statements []string) {
 	} else {
 		const here = "CASE WHEN pg_backend_pid() = $5 THEN " // where the lock is
 		statements = []string{
-			fmt.Sprintf("SELECT CASE WHEN nextval(%[1]s) IS NOT NULL THEN CASE WHEN %[2]t OR pg_try_advisory_xact_lock(%[3]s) THEN setval(%[1]s, greatest("+
-				"nextval(%[1]s) + %[4]d, (extract(epoch FROM clock_timestamp()) * 1000000)::int8)) END END; SELECT pg_advisory_lock_shared(%[3]s)",
-				t.sequence, fallen, t.jumps, jump),
+			t.jump(fallen),
 			"SET synchronous_commit = off", // what a crash forgets of the values drawn from now on, the next jump covers
 			ask("", "nextval("+t.sequence+")", mark),
 			"PREPARE locker_pass(int4, int4, int4, int4, int4) AS SELECT " +

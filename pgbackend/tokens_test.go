@@ -12,6 +12,9 @@ import (
 	"github.com/locker/locker/pgbackend"
 )
 
+// forgetful are the settings of a server that writes its log late.
+var forgetful = []string{"-c", "wal_writer_delay=10s", "-c", "wal_writer_flush_after=1GB", "-c", "wal_buffers=16MB", "-c", "synchronous_commit=off"}
+
 // TestTokensSurviveUnwrittenLog kills a server which has not written what was logged last: its writer sleeps, and transactions do not wait
 // for it, as the settings of the database say. The crash forgets values that were drawn, and must not repeat one.
 func TestTokensSurviveUnwrittenLog(t *testing.T) {
@@ -19,7 +22,7 @@ func TestTokensSurviveUnwrittenLog(t *testing.T) {
 	for _, c := range []struct{ name, more string }{{"sequence", ""}, {"transactions", "&ddl=false"}} {
 		t.Run(c.name, func(t *testing.T) {
 			t.Parallel()
-			server := start(t, "-c", "wal_writer_delay=10s", "-c", "wal_writer_flush_after=1GB", "-c", "wal_buffers=16MB", "-c", "synchronous_commit=off")
+			server := start(t, forgetful...)
 			var last uint64
 			for round := range 3 {
 				l := open(t, server.URL+c.more)
@@ -48,7 +51,7 @@ func TestTokensSurviveUnwrittenLog(t *testing.T) {
 // TestUnwrittenLogIsForgotten shows that the crash of the test above is one that forgets.
 func TestUnwrittenLogIsForgotten(t *testing.T) {
 	t.Parallel()
-	server := start(t, "-c", "wal_writer_delay=10s", "-c", "wal_writer_flush_after=1GB", "-c", "wal_buffers=16MB", "-c", "synchronous_commit=off")
+	server := start(t, forgetful...)
 	conn := direct(t, server.URL)
 	for _, sql := range []string{"SET synchronous_commit = on", "CREATE SEQUENCE s", "SET synchronous_commit = off"} {
 		if _, err := conn.Exec(t.Context(), sql); err != nil {

@@ -395,7 +395,7 @@ func (w *waiter) open(gate bool) {
 	ctx, cancel := context.WithTimeout(w.backend.ctx, slice)
 	defer cancel()
 	for try := 0; ; try++ {
-		_, err := w.session.ask(ctx, "SELECT pg_advisory_unlock_all()")
+		_, err := w.session.ask(ctx, w.session.unlockAll())
 		const canceled = "57014" // a cancel was late after all
 		if err == nil || codeOf(err) != canceled || try > 3 {
 			if err != nil {

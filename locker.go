@@ -35,7 +35,7 @@ import (
 //     2.7 s in a key that another client had been granted.
 //   - PostgreSQL: the session's idle timer starts at the end of a wait in pg_advisory_lock, which the client learns
 //     late, on a link of 300 ms 299 ms too late. So the moment before a short statement that is sent after the
-//     wait's answer, and that is answered too; or the sending of the wait, and how long it took by the server's own clock.
+//     wait's answer, and that is answered too; or the moment before the wait was sent.
 //
 // Where lock and timer are two things at the server, Extend refreshes the timer first and then confirms the lock, and
 // Release decides by the lock: a live timer says nothing of a lock that was broken. Start stays that of the refresh.

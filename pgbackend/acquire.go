@@ -333,6 +333,7 @@ func (b *Backend) askedLocked(g *grant, h *holder, st *statement) {
 // number gives a grant the token that the server has drawn for it, unless it has one, because the lock was passed on to it.
 func (b *Backend) number(g *grant, h *holder, st *statement) (err error) {
 	if g.passes > 0 {
+		h.newest = max(h.newest, g.token)
 		return nil
 	}
 	if g.token, err = drawn(st); err != nil {

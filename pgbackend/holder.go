@@ -187,6 +187,11 @@ func (b *Backend) watch(h *holder) {
 }
 
 func (b *Backend) makeHolder(t timer) (*holder, error) {
+	if b.fallen.Load() { // no jump helps if the sequence was altered
+		if err := b.findTokensAgain(); err != nil {
+			return nil, err
+		}
+	}
 	for try := 0; ; try++ {
 		s, err := b.connect(b.ctx, holding, t.ttl)
 		if err != nil {
@@ -304,12 +309,16 @@ func (h *holder) look(b *Backend) func() {
 			b.spawnLocked(h.close)
 			return
 		case unused:
-			if _, err := h.enqueue("SELECT pg_advisory_unlock_shared("+h.takeOff()+")", nil); err == nil {
-				b.spawnLocked(h.flush)
-			}
+			h.sweep()
+			b.spawnLocked(h.flush)
 		}
 		h.tick.Reset(h.period())
 	}
+}
+
+// sweep has the mark that was left taken off with the next flush.
+func (h *holder) sweep() {
+	_, _ = h.enqueue("SELECT pg_advisory_unlock_shared("+h.takeOff()+")", nil) // a session that has ended has none
 }
 
 // takeOff is SQL for the mark that was left, which is gone then: the function that takes one off does nothing with NULL.

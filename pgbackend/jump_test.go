@@ -37,7 +37,7 @@ func TestJumpWithoutTheClock(t *testing.T) {
 	l, admin := open(t, server.URL), direct(t, server.URL)
 	ask(t, admin, "SELECT setval('locker_tokens', $1)::text", time.Now().Add(time.Hour).UnixMicro())
 	release(t, l, acquire(t, l, request("k")))
-	ask(t, admin, "BEGIN") // a commit would wake the writer of the log
+	ask(t, admin, "BEGIN")                                                                     // a commit would wake the writer of the log
 	ask(t, admin, "SELECT max(nextval('locker_tokens'))::text FROM generate_series(1, 99000)") // the locks of others
 	last := acquire(t, l, request("k")).Token
 	if err := server.Crash(t.Context()); err != nil {

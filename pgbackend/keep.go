@@ -171,7 +171,7 @@ func (w *waiter) reuse() {
 				h.stop()
 				h.waits = true
 				h.listen(nil, nil)
-				_, _ = h.enqueue("SELECT pg_advisory_unlock_shared("+h.takeOff()+")", nil) // a session that has ended is replaced
+				h.sweep()
 				w.session, w.newest, w.token, w.awake = h.session, h.newest, 0, false
 				return
 			}

@@ -3,13 +3,16 @@ package pgbackend_test
 import (
 	"crypto/sha256"
 	"encoding/binary"
+	"fmt"
 	"net/url"
 	"strconv"
 	"strings"
+	"sync/atomic"
 	"testing"
 	"time"
 
 	"github.com/locker/locker"
+	"github.com/locker/locker/pgbackend"
 )
 
 // modest is a request for which half a second is enough at first.
@@ -78,6 +81,89 @@ func TestWaitersKeepLocks(t *testing.T) {
 	})
 }
 
+// Where in the hash of a key the numbers of its advisory locks begin.
+const (
+	gateBytes = 8
+	drawBytes = 20
+)
+
+// lockAt is one of the advisory locks of the key "k" on the shared server.
+func lockAt(t *testing.T, from int) int64 {
+	sum := sha256.Sum256([]byte(t.Name() + ":\x00k"))
+	return int64(binary.BigEndian.Uint64(sum[from:]))
+}
+
+// TestTokenIsGivenUp: a waiter that has drawn a token keeps others from drawing one, until it waits for a request that cannot use it.
+func TestTokenIsGivenUp(t *testing.T) {
+	t.Parallel()
+	rawURL := shared(t)
+	holder, waiter, conn := open(t, rawURL), open(t, rawURL), direct(t, rawURL)
+	mayDraw := func() bool {
+		return ask(t, conn, "SELECT pg_try_advisory_xact_lock_shared($1)::text", lockAt(t, drawBytes))[0] == "true"
+	}
+	held, first := acquire(t, holder, request("k")), request("k")
+	waitAtServer(t, waiter, first)
+	eventually(t, "nobody else may draw", func() bool { return !mayDraw() })
+	second := wait(t.Context(), waiter, lasting(request("k"), 900*time.Millisecond)) // too short for the session that waits
+	eventually(t, "both wait", func() bool { return waiter.Queued("k") == 2 })
+	release(t, waiter, locker.Lease{Key: "k", ID: first.ID})
+	eventually(t, "others may draw", mayDraw)
+	release(t, holder, held)
+	granted(t, second)
+}
+
+// TestTimeOutAfterTheGrant has a wait time out when it has just got the lock. Advisory locks stack: had the waiter believed the time-out, one release
+// would not free it.
+func TestTimeOutAfterTheGrant(t *testing.T) {
+	t.Parallel()
+	rawURL := shared(t)
+	take := fmt.Sprintf("PERFORM pg_advisory_lock(%d);", pgbackend.LockID(t.Name()+":", "k"))
+	holder := open(t, rawURL)
+	held := acquire(t, holder, request("k"))
+	var raced atomic.Bool
+	waiter := tap(t, rawURL, func(_ *tapped, p []byte) ([]byte, error) {
+		if !strings.Contains(string(p), take) || raced.Swap(true) {
+			return p, nil
+		}
+		return rewritten(p, take, take+" RAISE lock_not_available;"), holder.Release(t.Context(), held)
+	})
+	release(t, waiter, granted(t, wait(t.Context(), waiter, request("k"))))
+	release(t, holder, acquire(t, holder, try("k")))
+}
+
+// TestCutOffAtTheGrant: nothing comes through of a waiter who has been granted the lock. Its lease counts from before the grant, and the server keeps
+// the lock for as long as that says, but not for the TTL. Meanwhile operators are not told that it is free.
+func TestCutOffAtTheGrant(t *testing.T) {
+	t.Parallel()
+	rawURL := shared(t)
+	holder := open(t, rawURL)
+	held := acquire(t, holder, request("k"))
+	take := fmt.Sprintf("PERFORM pg_advisory_lock(%d);", pgbackend.LockID(t.Name()+":", "k"))
+	var sent atomic.Pointer[time.Time]
+	waiter := tap(t, rawURL, func(_ *tapped, p []byte) ([]byte, error) {
+		switch {
+		case sent.Load() != nil:
+			return nil, nil
+		case strings.Contains(string(p), take):
+			sent.Store(new(time.Now()))
+			return p, holder.Release(t.Context(), held)
+		}
+		return p, nil
+	})
+	req := request("k")
+	req.FirstTTL = time.Millisecond
+	lease := granted(t, wait(t.Context(), waiter, req))
+	if late := lease.Start.Sub(*sent.Load()); late > 0 {
+		t.Errorf("the lease counts from %v after the wait was sent", late)
+	}
+	if _, err := holder.Inspect(t.Context(), "k"); early(lease, time.Now()) > 0 {
+		mustSay(t, err, "handed over")
+	}
+	if d := early(lease, gotBy(t, holder)); d > 0 {
+		t.Errorf("the lock was free %v before the end of its lease", d)
+	}
+}
+
 // TestGateIsLost: a waiter that has lost the gate lets nobody in while the next, who has it now, waits with a token. The next is played here: all that
 // tells of its token is an advisory lock.
 func TestGateIsLost(t *testing.T) {
@@ -86,8 +172,7 @@ func TestGateIsLost(t *testing.T) {
 	holder, waiter, next := open(t, rawURL), open(t, rawURL), direct(t, rawURL)
 	held := acquire(t, holder, request("k"))
 	waiting := waitAtServer(t, waiter, lasting(request("k"), 300*time.Millisecond)) // too short for the session that waits
-	sum := sha256.Sum256([]byte(t.Name() + ":\x00k"))
-	drawn := int64(binary.BigEndian.Uint64(sum[20:]))
+	drawn := lockAt(t, drawBytes)
 	ask(t, next, "SELECT pg_advisory_lock($1)::text", drawn)
 	release(t, holder, held)
 	select {

@@ -12,7 +12,7 @@ type keyspace struct {
 	lock int64 // held by the holder
 	gate int64 // held by the first of those who wait, and wanted by the others
 	draw int64 // held by that one while it waits with its token: no other is drawn for the key before it has the lock
-	// mark begins the name of a third lock, a pair of int4, in which the holder keeps its token for others to see: 24 bits
+	// mark begins the name of a fourth lock, a pair of int4, in which the holder keeps its token for others to see: 24 bits
 	// of the hash, then the lowest 40 of the token.
 	mark int32
 }

@@ -365,3 +365,39 @@ func mustSay(t testing.TB, err error, words string) {
 		t.Errorf("the error %v is no *locker.Error", err)
 	}
 }
+
+// TestReleaseFreesNothing: something in between has reset the session. A release finds out, and so do the other locks of that session.
+func TestReleaseFreesNothing(t *testing.T) {
+	t.Parallel()
+	l := tap(t, shared(t), func(_ *tapped, p []byte) ([]byte, error) {
+		return rewritten(p, "EXECUTE locker_pulse", "SELECT pg_backend_pid(), pg_advisory_unlock_all()"), nil
+	})
+	lease := acquire(t, l, request("k"))
+	_, told := evictable(t, l, "neighbour", long)
+	if _, err := l.Extend(t.Context(), lease); err != nil {
+		t.Fatal(err)
+	}
+	if err := l.Release(t.Context(), lease); !errors.Is(err, locker.ErrLost) {
+		t.Errorf("release: %v, want ErrLost", err)
+	}
+	mustBeTold(t, told, locker.ReasonDisconnected, time.Second)
+}
+
+// TestHeartbeatIsAnsweredTooLate: the lease ends while a heartbeat is under way, and its release does not come through. It is not called lost
+// while the server keeps it from others.
+func TestHeartbeatIsAnsweredTooLate(t *testing.T) {
+	t.Parallel()
+	rawURL := shared(t)
+	observer := open(t, rawURL)
+	l := tap(t, rawURL, func(_ *tapped, p []byte) ([]byte, error) {
+		if releases(string(p)) {
+			return nil, nil
+		}
+		return rewritten(p, "EXECUTE locker_pulse", "SELECT pg_backend_pid(), pg_sleep(1.1)"), nil
+	})
+	lease := acquire(t, l, lasting(request("k"), time.Second))
+	if _, err := l.Extend(t.Context(), lease); !errors.Is(err, locker.ErrLost) {
+		t.Fatalf("extend: %v, want ErrLost", err)
+	}
+	release(t, observer, acquire(t, observer, try("k")))
+}

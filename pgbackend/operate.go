@@ -28,15 +28,12 @@ type Session struct {
 
 // Inspect implements [locker.Inspector]. PostgreSQL knows nothing of a lock but the session that holds it, so Holder, ID and
 // Since are not known; see [Backend.InspectSession] for that session. Remaining is known if the session belongs to the same
-// user, or the user may read all of pg_stat_activity.
+// user, or the user may read all of pg_stat_activity. It fails, and can be repeated, if it finds the lock in the middle of a handover for 0.1 s.
 func (b *Backend) Inspect(ctx context.Context, key string) (locker.Holding, error) {
 	if err := b.ready(ctx); err != nil {
 		return locker.Holding{}, b.fail("inspect", key, err)
 	}
 	seen, err := b.look(ctx, key)
-	if err == nil {
-		err = seen.err()
-	}
 	if err == nil && seen.session != nil && seen.holding.Token == 0 {
 		err = fmt.Errorf("the lock is held by the server's process %d without a token, as by LockTx: %w", seen.session.PID, errors.ErrUnsupported)
 	}
@@ -52,9 +49,6 @@ func (b *Backend) InspectSession(ctx context.Context, key string) (Session, bool
 		return Session{}, false, b.fail("inspect", key, err)
 	}
 	seen, err := b.look(ctx, key)
-	if err == nil {
-		err = seen.err()
-	}
 	if err != nil {
 		return Session{}, false, b.fail("inspect", key, err)
 	}
@@ -69,35 +63,33 @@ type view struct {
 	holding locker.Holding
 	session *Session // that holds it
 	unsure  bool     // who waits, or which token is the holder's
-	between bool     // a waiter's session has the lock, which will be let go or renamed in a moment
-}
-
-// err is why nobody can tell who holds the lock.
-func (v view) err() error {
-	if v.session == nil && v.between {
-		return errors.New("the lock is being handed over: ask again")
-	}
-	return nil
 }
 
 var ttlOf = regexp.MustCompile(`^locker hold (\d+)ms `)
 
 // look reads the server's lock table. Who has the gate does nothing for a moment between two statements that wait, and between a
 // grant and the opening of the gate; a lock that is passed on has two tokens for a moment, and one that is new may have none: a second look
-// tells.
-func (b *Backend) look(ctx context.Context, key string) (v view, err error) {
+// tells. A busy lock is never at rest: then the last look counts that told who held it.
+func (b *Backend) look(ctx context.Context, key string) (seen view, err error) {
 	const looks = 15 // in 0.1 s
 	pause := time.NewTimer(0)
 	defer pause.Stop()
 	for look := range looks {
 		<-pause.C
-		if v, err = b.glance(ctx, key); !v.unsure {
-			break
+		v, failure := b.glance(ctx, key)
+		if !v.unsure {
+			return v, failure
+		}
+		if look == 0 || err != nil || failure == nil {
+			seen, err = v, failure
 		}
 		pause.Reset(time.Duration(look) * time.Millisecond)
 	}
-	return v, err
+	return seen, err
 }
+
+// errHandover is why nobody can tell who holds a lock: the session that has it will let it go, or show its token, in a moment.
+var errHandover = errors.New("the lock is being handed over: ask again")
 
 func (b *Backend) glance(ctx context.Context, key string) (view, error) {
 	k := spaceOf(b.opts.Prefix, key)
@@ -125,13 +117,13 @@ func (b *Backend) glance(ctx context.Context, key string) (view, error) {
 		case row[1] == "1" && row[4] == "f":
 			behind[row[0]] = true // the holder
 		case row[1] == "1" && row[4] == "t" && waitsFor(row[5]):
-			v.between = true
+			return view{unsure: true}, errHandover
 		case row[1] == "1" && row[4] == "t":
 			v.read(row)
 		}
 	}
 	v.holding.Waiters = len(waits)
-	v.unsure = v.between || gate != "" && !behind[gate]
+	v.unsure = gate != "" && !behind[gate]
 	if v.session == nil {
 		return v, nil
 	}
@@ -145,7 +137,9 @@ func (b *Backend) glance(ctx context.Context, key string) (view, error) {
 			v.holding.Token = mark{int32(uint32(class)), int32(uint32(object))}.token(newest)
 		}
 	}
-	v.unsure = v.unsure || marks == 0 && v.session.TTL > 0 // it is being told
+	if marks == 0 && v.session.TTL > 0 {
+		return view{unsure: true}, errHandover
+	}
 	if marks > 1 {
 		v.unsure = true
 		return v, errors.New("two locks of one session cannot be told apart: ask again when one of them is released")
@@ -197,8 +191,8 @@ func (b *Backend) Break(ctx context.Context, held locker.Holding) error {
 			return locker.ErrClosed
 		}
 		seen, err := b.look(ctx, held.Key)
-		if err == nil && first {
-			err = seen.err()
+		if errors.Is(err, errHandover) && !first {
+			return nil // to the next
 		}
 		if err != nil {
 			return b.fail("break", held.Key, err)

@@ -199,3 +199,37 @@ func TestInspectAfterHandover(t *testing.T) {
 		t.Errorf("after a handover: %+v, %v; want token %d and no waiters", holding, err, lease.Token)
 	}
 }
+
+// TestMarkIsLeft has two keys whose marks begin alike. That of a released one hides the other's token until the next heartbeat at most.
+func TestMarkIsLeft(t *testing.T) {
+	t.Parallel()
+	l := open(t, shared(t))
+	lease := acquire(t, l, request("413"))
+	release(t, l, acquire(t, l, request("2965")))
+	if _, err := l.Extend(t.Context(), lease); err != nil {
+		t.Fatal(err)
+	}
+	if holding, err := l.Inspect(t.Context(), lease.Key); err != nil || holding.Token != lease.Token {
+		t.Errorf("got %+v, %v; want token %d", holding, err, lease.Token)
+	}
+}
+
+// TestInspectBusyLock sees a holder once, while somebody is on the way through the gate, and then nothing but handovers. The server's tables are
+// made to look so.
+func TestInspectBusyLock(t *testing.T) {
+	t.Parallel()
+	rawURL := shared(t)
+	lease := acquire(t, open(t, rawURL), request("k"))
+	ask(t, direct(t, rawURL), "SELECT pg_advisory_lock($1)::text", lockAt(t, gateBytes))
+	const label = "coalesce(a.application_name, '')"
+	var seen atomic.Bool
+	operator := tap(t, rawURL, func(_ *tapped, p []byte) ([]byte, error) {
+		if strings.Contains(string(p), label) && seen.Swap(true) {
+			return rewritten(p, label, "'locker wait '"), nil
+		}
+		return p, nil
+	})
+	if holding, err := operator.Inspect(t.Context(), "k"); err != nil || holding.Token != lease.Token {
+		t.Errorf("got %+v, %v; want token %d", holding, err, lease.Token)
+	}
+}

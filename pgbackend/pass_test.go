@@ -166,3 +166,29 @@ func TestPassFails(t *testing.T) {
 	observer := open(t, rawURL)
 	release(t, observer, acquire(t, observer, try("k")))
 }
+
+// TestStepIsAltered takes away the room for the tokens of a lock that is passed on. Some may fall, but the process notices and names the cure.
+func TestStepIsAltered(t *testing.T) {
+	t.Parallel()
+	server := start(t)
+	client, err := locker.New(open(t, server.URL))
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer client.Close()
+	ask(t, direct(t, server.URL), "ALTER SEQUENCE locker_tokens INCREMENT 1")
+	ctx, cancel := context.WithTimeout(t.Context(), 10*time.Second)
+	defer cancel()
+	const runners = 4
+	failed := make(chan error, runners)
+	for range runners {
+		go func() {
+			var err error
+			for err == nil {
+				err = client.Do(ctx, "k", func(context.Context, *locker.Lock) error { return nil })
+			}
+			failed <- err
+		}()
+	}
+	mustSay(t, <-failed, "INCREMENT 16")
+}

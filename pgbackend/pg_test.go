@@ -1,7 +1,9 @@
 package pgbackend_test
 
 import (
+	"bytes"
 	"context"
+	"encoding/binary"
 	"net"
 	"net/url"
 	"strings"
@@ -200,6 +202,20 @@ func (c *tapped) Write(p []byte) (int, error) {
 // releases tells whether a lock is let go in what is written: by a statement, or by a call of pg_advisory_unlock, whose number is 2884.
 func releases(p string) bool {
 	return strings.Contains(p, "EXECUTE locker_free") || strings.Contains(p, "\x00\x00\x0b\x44")
+}
+
+// rewritten is what is written with a part of its statements replaced.
+func rewritten(p []byte, old, with string) (out []byte) {
+	if !bytes.Contains(p, []byte(old)) {
+		return p
+	}
+	for len(p) > 0 {
+		end := 1 + binary.BigEndian.Uint32(p[1:])
+		body := bytes.ReplaceAll(p[5:end], []byte(old), []byte(with))
+		out = append(binary.BigEndian.AppendUint32(append(out, p[0]), uint32(4+len(body))), body...)
+		p = p[end:]
+	}
+	return out
 }
 
 // tap opens a Backend all of whose connections are tapped.

@@ -39,10 +39,11 @@ func (b *Backend) Extend(ctx context.Context, lease locker.Lease) (locker.Lease,
 		return lease, b.fail("extend", lease.Key, errors.New(poolerCure))
 	}
 	b.mu.Lock()
-	defer b.mu.Unlock()
-	if g.state != held {
-		return lease, locker.ErrLost
+	if g.state != held { // its time has ended meanwhile, and its release may not have come through
+		b.mu.Unlock()
+		return lease, b.lostOr(ctx, "extend", g)
 	}
+	defer b.mu.Unlock()
 	if st.start.After(g.start.Mono) {
 		g.start = b.at(st.start)
 	}
@@ -57,6 +58,9 @@ func (h *holder) beat(ctx context.Context) (*statement, error) {
 	b := h.backend
 	b.mu.Lock()
 	asks := b.pooled.Load() || time.Since(h.known) > h.timer.ttl/4
+	if h.left != (mark{}) {
+		h.sweep()
+	}
 	b.mu.Unlock()
 	if asks {
 		st, err := h.ask(ctx, "EXECUTE locker_pulse")
@@ -123,6 +127,7 @@ func (b *Backend) free(g *grant) {
 		if st.err != nil || !freed && g.token > 0 {
 			b.mu.Lock()
 			g.freed = freed
+			g.tried = g.tried && st.err != nil // else the server has said that it was lost before
 			b.mu.Unlock()
 			g.holder.cut() // nobody knows what it holds; holderEnded finds out
 			return

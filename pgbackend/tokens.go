@@ -41,7 +41,7 @@ func (b *Backend) prepareTokens(ctx context.Context) (*tokens, error) {
 	t := &tokens{sequence: "'" + strings.ReplaceAll(quoted, "'", "''") + "'::regclass"}
 	for range 3 {
 		st, err := b.askControl(ctx, fmt.Sprintf("SELECT r::oid, has_sequence_privilege(r, 'USAGE') AND has_sequence_privilege(r, 'SELECT') AND "+
-			"has_sequence_privilege(r, 'UPDATE'), (SELECT seqcache = 1 AND seqincrement >= %d AND seqmax >= %d FROM pg_sequence WHERE seqrelid = r) "+
+			"has_sequence_privilege(r, 'UPDATE'), (SELECT seqcache = 1 AND seqincrement = %d AND seqmax >= %d FROM pg_sequence WHERE seqrelid = r) "+
 			"FROM to_regclass(%s) r WHERE r IS NOT NULL", tokenStep, greatestToken, quoteText(quoted)))
 		if err != nil {
 			return nil, err
@@ -51,7 +51,7 @@ func (b *Backend) prepareTokens(ctx context.Context) (*tokens, error) {
 				return nil, fmt.Errorf("the server's user may not use the sequence of the tokens: GRANT USAGE, SELECT, UPDATE ON SEQUENCE %s TO %s", quoted, b.config.User)
 			}
 			if st.rows[0][2] != "t" { // with a cache each session would draw from a range of its own
-				return nil, fmt.Errorf("the sequence of the tokens has a CACHE, counts in steps below %d or ends too soon: "+
+				return nil, fmt.Errorf("the sequence of the tokens has a CACHE, does not count in steps of %d or ends too soon: "+
 					"end all programs that use it, and have its owner run ALTER SEQUENCE %s AS bigint %s CACHE 1", tokenStep, quoted, tokenRange)
 			}
 			t.jumps = fmt.Sprintf("('x' || encode(substr(sha256(('tokens ' || %s::oid)::bytea), 1, 8), 'hex'))::bit(64)::int8", t.sequence)

@@ -146,7 +146,7 @@ func TestSequenceIsUnfit(t *testing.T) {
 	t.Parallel()
 	rawURL := shared(t)
 	admin := direct(t, rawURL)
-	for _, settings := range []string{"CACHE 10 INCREMENT 16", "INCREMENT -1", "INCREMENT 15", "AS integer INCREMENT 16"} {
+	for _, settings := range []string{"CACHE 10 INCREMENT 16", "INCREMENT -1", "INCREMENT 15", "INCREMENT 17", "AS integer INCREMENT 16"} {
 		if _, err := admin.Exec(t.Context(), "CREATE SEQUENCE unfit "+settings+"; SELECT nextval('unfit')"); err != nil {
 			t.Fatal(err)
 		}

@@ -186,3 +186,22 @@ func TestSlowSetUp(t *testing.T) {
 
 // gateIdle is the time after which a session that waits must not be idle.
 const gateIdle = 950 * time.Millisecond
+
+// TestSliceIsRefused: a session that could not be told how long to wait is not used to wait.
+func TestSliceIsRefused(t *testing.T) {
+	t.Parallel()
+	rawURL := shared(t)
+	const limit = "SET lock_timeout = 375"
+	var told atomic.Int64
+	holder, waiter := open(t, rawURL), tap(t, rawURL, func(_ *tapped, p []byte) ([]byte, error) {
+		if strings.Contains(string(p), limit) && told.Add(1) == 1 {
+			return rewritten(p, limit, "SELECT 1/0"), nil
+		}
+		return p, nil
+	})
+	held := acquire(t, holder, request("k"))
+	waiting := wait(t.Context(), waiter, request("k"))
+	eventually(t, "another session is told", func() bool { return told.Load() > 1 })
+	release(t, holder, held)
+	release(t, waiter, granted(t, waiting))
+}

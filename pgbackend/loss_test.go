@@ -225,8 +225,10 @@ func evictable(t testing.TB, l locker.Locker, key string, ttl time.Duration) (lo
 	return acquire(t, l, req), told
 }
 
-func mustBeTold(t testing.TB, told <-chan locker.Reason, want locker.Reason, within time.Duration) {
+// mustBeTold wants the end of a session reported at once.
+func mustBeTold(t testing.TB, told <-chan locker.Reason) {
 	t.Helper()
+	const want, within = locker.ReasonDisconnected, time.Second
 	select {
 	case reason := <-told:
 		if reason != want {
@@ -249,7 +251,7 @@ func TestSessionIsEnded(t *testing.T) {
 		t.Fatalf("the session of a held lock: %v, %v", ok, err)
 	}
 	ask(t, admin, "SELECT pg_terminate_backend($1)::text", session.PID)
-	mustBeTold(t, told, locker.ReasonDisconnected, time.Second)
+	mustBeTold(t, told)
 	if _, err := l.Extend(t.Context(), lease); !errors.Is(err, locker.ErrLost) {
 		t.Errorf("Extend after the end of the session: %v, want ErrLost", err)
 	}
@@ -380,7 +382,7 @@ func TestReleaseFreesNothing(t *testing.T) {
 	if err := l.Release(t.Context(), lease); !errors.Is(err, locker.ErrLost) {
 		t.Errorf("release: %v, want ErrLost", err)
 	}
-	mustBeTold(t, told, locker.ReasonDisconnected, time.Second)
+	mustBeTold(t, told)
 }
 
 // TestHeartbeatIsAnsweredTooLate: the lease ends while a heartbeat is under way, and its release does not come through. It is not called lost

@@ -116,7 +116,7 @@ func TestPoolerThatKeepsSessions(t *testing.T) {
 				t.Fatalf("inspect: %v, %v", ok, err)
 			}
 			ask(t, direct(t, server.URL), "SELECT pg_terminate_backend($1)::text", session.PID)
-			mustBeTold(t, told, locker.ReasonDisconnected, time.Second)
+			mustBeTold(t, told)
 			if err := l.Release(t.Context(), lease); !errors.Is(err, locker.ErrLost) {
 				t.Errorf("release after the end of the session: %v, want ErrLost", err)
 			}

@@ -21,7 +21,7 @@ type tokens struct {
 const tokenStep = 16
 
 // Where nobody can tell what a crash has made it forget, the sequence jumps to the server's time in microseconds: up to 62,500 draws a second stay
-// behind that. It goes on by so much at least:
+// behind that. These are the least by which it goes on.
 const (
 	shortJump = 1_000 * tokenStep   // if it is behind the clock
 	longJump  = 100_000 * tokenStep // if not: more than are drawn in the moment before the server has written them

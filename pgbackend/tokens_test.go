@@ -6,7 +6,6 @@ import (
 	"strings"
 	"sync/atomic"
 	"testing"
-	"time"
 
 	"github.com/locker/locker"
 	"github.com/locker/locker/pgbackend"
@@ -281,7 +280,7 @@ func TestTokensSurviveFailover(t *testing.T) {
 	if err := primary.Kill(t.Context()); err != nil {
 		t.Fatal(err)
 	}
-	mustBeTold(t, told, locker.ReasonDisconnected, time.Second)
+	mustBeTold(t, told)
 	ask(t, direct(t, standby.URL), "SELECT pg_promote()::text")
 	next := open(t, standby.URL)
 	if got := acquire(t, next, request("k")); got.Token <= lease.Token {

@@ -108,11 +108,6 @@ func (b *Backend) watch(h *holder) {
 }
 
 func (b *Backend) makeHolder(t timer) (*holder, error) {
-	if b.fallen.Load() { // no jump helps if the sequence was altered
-		if err := b.findTokensAgain(); err != nil {
-			return nil, err
-		}
-	}
 	for try := 0; ; try++ {
 		s, err := b.connect(b.ctx, holding, t.ttl)
 		if err != nil {
@@ -140,10 +135,16 @@ func (b *Backend) makeHolder(t timer) (*holder, error) {
 
 // prepareHolder makes a session ready to hold locks. All statements are under way at once.
 func (b *Backend) prepareHolder(s *session, ttl time.Duration) (newest uint64, err error) {
+	fallen := b.fallen.Load()
+	if fallen { // no jump helps if the sequence was altered
+		if err := b.findTokensAgain(); err != nil {
+			return 0, err
+		}
+	}
 	ctx, cancel := context.WithTimeout(b.ctx, setUp)
 	defer cancel()
 	var sent []*statement
-	tokens, fallen := b.tokens.Load(), b.fallen.Load()
+	tokens := b.tokens.Load()
 	// Where a migration has locked the sequence, this must not leave one process behind after the other.
 	statements := append([]string{fmt.Sprintf("SET lock_timeout = %d", millis(setUp/5))}, tokens.holderStatements(fallen)...)
 	if b.marks(s) {

@@ -49,7 +49,7 @@ func (b *Backend) InspectSession(ctx context.Context, key string) (Session, bool
 		return Session{}, false, b.fail("inspect", key, err)
 	}
 	seen, err := b.look(ctx, key)
-	if err != nil {
+	if err != nil && seen.session == nil { // the session may be known where the token is not
 		return Session{}, false, b.fail("inspect", key, err)
 	}
 	if seen.session == nil {
@@ -80,7 +80,7 @@ func (b *Backend) look(ctx context.Context, key string) (seen view, err error) {
 		if !v.unsure {
 			return v, failure
 		}
-		if look == 0 || err != nil || failure == nil {
+		if seen.session == nil || err != nil || failure == nil {
 			seen, err = v, failure
 		}
 		pause.Reset(time.Duration(look) * time.Millisecond)
@@ -138,7 +138,8 @@ func (b *Backend) glance(ctx context.Context, key string) (view, error) {
 		}
 	}
 	if marks == 0 && v.session.TTL > 0 {
-		return view{unsure: true}, errHandover
+		v.unsure = true
+		return v, errHandover
 	}
 	if marks > 1 {
 		v.unsure = true

@@ -214,6 +214,28 @@ func TestMarkIsLeft(t *testing.T) {
 	}
 }
 
+// TestInspectWithoutToken: a session that is stuck before it shows its token can be found all the same, and its lock is not called free because it was
+// at the first look. The session is played here.
+func TestInspectWithoutToken(t *testing.T) {
+	t.Parallel()
+	rawURL := shared(t)
+	stuck := direct(t, rawURL)
+	ask(t, stuck, "SET application_name = 'locker hold 1000ms stuck'")
+	ask(t, stuck, "SELECT pg_advisory_lock($1)::text", lockAt(t, gateBytes))
+	var looks atomic.Int64
+	operator := tap(t, rawURL, func(_ *tapped, p []byte) (_ []byte, err error) {
+		if strings.Contains(string(p), "FROM pg_locks") && looks.Add(1) == 2 {
+			_, err = stuck.Exec(t.Context(), "SELECT pg_advisory_lock($1)", lockAt(t, 0))
+		}
+		return p, err
+	})
+	_, err := operator.Inspect(t.Context(), "k")
+	mustSay(t, err, "handed over")
+	if s, ok, err := operator.InspectSession(t.Context(), "k"); err != nil || !ok || s.PID != int(stuck.PgConn().PID()) {
+		t.Errorf("got %+v, %t, %v; want the session that is stuck", s, ok, err)
+	}
+}
+
 // TestInspectBusyLock sees a holder once, while somebody is on the way through the gate, and then nothing but handovers. The server's tables are
 // made to look so.
 func TestInspectBusyLock(t *testing.T) {

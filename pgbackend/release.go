@@ -39,7 +39,7 @@ func (b *Backend) Extend(ctx context.Context, lease locker.Lease) (locker.Lease,
 		return lease, b.fail("extend", lease.Key, errors.New(poolerCure))
 	}
 	b.mu.Lock()
-	if g.state != held { // its time has ended meanwhile, and its release may not have come through
+	if g.state != held || b.timeIsOver(g) { // by now, and its release may not have come through
 		b.mu.Unlock()
 		return lease, b.lostOr(ctx, "extend", g)
 	}

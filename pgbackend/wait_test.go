@@ -99,6 +99,7 @@ func TestCreateIndexConcurrently(t *testing.T) {
 		}
 		t.Logf("CREATE INDEX CONCURRENTLY took %v", time.Since(began))
 	}
+	ask(t, work, "DROP TABLE indexed") // the server is shared with the next run
 	for _, lease := range leases {
 		release(t, holder, lease)
 	}

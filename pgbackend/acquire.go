@@ -142,6 +142,9 @@ func (b *Backend) request(req locker.Request) (g *grant, mine, free bool, err er
 	switch {
 	case taken && req.NoWait && len(e.queue) == 0 && e.owner.state != held:
 		return nil, false, false, errUnsure
+	case taken && req.NoWait && len(e.queue) == 0 && b.timeIsOver(e.owner):
+		e.owner.holder.dueIn(0) // the timer is late, and the server may have freed the lock already
+		return nil, false, false, errUnsure
 	case taken && req.NoWait:
 		return nil, false, false, &locker.HeldError{Key: req.Key}
 	}

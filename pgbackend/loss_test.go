@@ -403,3 +403,16 @@ func TestHeartbeatIsAnsweredTooLate(t *testing.T) {
 	}
 	release(t, observer, acquire(t, observer, try("k")))
 }
+
+// TestOwnLeaseHasExpired: the clock decides whether a lease of the same process stands in the way, and not a timer that may be late.
+func TestOwnLeaseHasExpired(t *testing.T) {
+	t.Parallel()
+	const ttl = time.Second
+	l := open(t, shared(t))
+	lease := acquire(t, l, lasting(request("k"), ttl))
+	time.Sleep(ttl / 2)
+	acquire(t, l, lasting(request("keeps the session alive"), ttl))
+	l.Oversleep()
+	time.Sleep(time.Until(lease.Start.Add(ttl)))
+	release(t, l, acquire(t, l, lasting(try("k"), ttl)))
+}

@@ -6,6 +6,7 @@ import (
 	"io"
 	"os"
 	"os/exec"
+	"path"
 	"path/filepath"
 	"slices"
 	"strings"
@@ -14,28 +15,47 @@ import (
 
 const self = "github.com/locker/locker"
 
-// importRules says what each package of this module may import besides the standard library: packages of this module by
-// their path in it, and other modules. What a module imports in turn is its own affair. A rule that ends in a slash
-// holds for all packages below. Every package needs a rule; .golangci.yml repeats them for the editor.
+// importRules lists what the packages in each directory tree may import, besides the standard
+// library and the same tree: packages of this module by path, and other modules by name. An entry
+// that ends in a slash allows every package below it. The nearest enclosing rule applies.
 var importRules = map[string][]string{
-	".":                   {"internal/clock", "github.com/google/uuid"},
-	"membackend":          {".", "internal/clock"},
-	"filebackend":         {".", "internal/clock", "github.com/fsnotify/fsnotify", "golang.org/x/sys"},
-	"redisbackend":        {".", "internal/clock", "github.com/redis/go-redis/v9"},
-	"etcdbackend":         {".", "internal/clock", "go.etcd.io/etcd/client/v3", "go.etcd.io/etcd/api/v3", "go.uber.org/zap", "google.golang.org/grpc"},
-	"pgbackend":           {".", "internal/clock", "github.com/jackc/pgx/v5"},
-	"conformance":         {".", "internal/clock", "github.com/anishathalye/porcupine", "github.com/google/uuid", "golang.org/x/sys"}, // the last two come with "." anyway
-	"internal/clock":      {"golang.org/x/sys"},
-	"internal/servertest": {},
-	"internal/redistest":  {".", "conformance", "redisbackend", "internal/servertest", "github.com/redis/go-redis/v9"},
-	"internal/etcdtest":   {".", "conformance", "etcdbackend", "internal/servertest", "go.etcd.io/etcd/client/v3", "go.uber.org/zap"},
-	"internal/pgtest":     {".", "conformance", "pgbackend", "internal/servertest", "github.com/jackc/pgx/v5"},
-	"cmd/":                {".", "internal/clock", "conformance", "membackend", "filebackend", "redisbackend", "etcdbackend", "pgbackend", "golang.org/x/sys"},
+	".": {"internal/clock", "github.com/google/uuid"},
+
+	"membackend": {".", "internal/clock", "internal/backend/"},
+
+	"filebackend": {".", "internal/clock", "internal/backend/", "github.com/fsnotify/fsnotify", "golang.org/x/sys"},
+
+	"redisbackend": {".", "internal/clock", "internal/backend/", "github.com/redis/go-redis/v9"},
+
+	"etcdbackend": {
+		".", "internal/clock", "internal/backend/",
+		"go.etcd.io/etcd/client/v3", "go.etcd.io/etcd/api/v3", "go.uber.org/zap", "google.golang.org/grpc",
+	},
+
+	"pgbackend": {".", "internal/clock", "internal/backend/", "github.com/jackc/pgx/v5"},
+
+	"conformance": {".", "internal/clock", "github.com/anishathalye/porcupine", "github.com/google/uuid", "golang.org/x/sys"},
+
+	"internal/clock": {"golang.org/x/sys"},
+
+	"internal/backend": {".", "internal/clock"},
+
+	"internal/servertest": {
+		".", "conformance", "redisbackend", "etcdbackend", "pgbackend",
+		"github.com/redis/go-redis/v9", "go.etcd.io/etcd/client/v3", "go.uber.org/zap", "github.com/jackc/pgx/v5",
+	},
+
+	"cmd": {
+		".", "internal/clock", "conformance", "membackend", "filebackend", "redisbackend", "etcdbackend", "pgbackend",
+		"golang.org/x/sys",
+	},
+
 	"torture": {
 		".", "internal/clock", "internal/servertest", "conformance", "filebackend", "redisbackend", "etcdbackend", "pgbackend",
 		"github.com/redis/go-redis/v9", "go.etcd.io/etcd/client/v3", "github.com/jackc/pgx/v5",
 	},
-	"examples/": {".", "membackend", "filebackend", "redisbackend", "etcdbackend", "pgbackend"},
+
+	"examples": {".", "membackend", "filebackend", "redisbackend", "etcdbackend", "pgbackend"},
 }
 
 // goPackage is what go list tells of a package.
@@ -79,7 +99,7 @@ func TestImports(t *testing.T) {
 		}
 		allowed, ok := importRule(p.name())
 		if !ok {
-			t.Errorf("%s has no rule: add one to importRules and to .golangci.yml", p.name())
+			t.Errorf("%s has no rule: add one to importRules", p.name())
 		}
 		for _, imported := range p.Imports {
 			other := packages[imported]
@@ -90,13 +110,16 @@ func TestImports(t *testing.T) {
 	}
 }
 
+// importRule returns what the named package may import.
 func importRule(name string) ([]string, bool) {
-	for rule, allowed := range importRules {
-		if covers(rule, name) {
-			return allowed, true
+	for dir := name; ; dir = path.Dir(dir) {
+		if allowed, ok := importRules[dir]; ok {
+			return append([]string{dir, dir + "/"}, allowed...), true
+		}
+		if !strings.Contains(dir, "/") {
+			return nil, false
 		}
 	}
-	return nil, false
 }
 
 func covers(rule, name string) bool {
@@ -114,7 +137,7 @@ func TestModules(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	mod := "module example.com/user\n\ngo 1.26\n\nrequire " + self + " v0.0.0\n\nreplace " + self + " => " + repo + "\n"
+	mod := "module example.com/user\n\ngo 1.26.0\n\nrequire " + self + " v0.0.0\n\nreplace " + self + " => " + repo + "\n"
 	program := "package main\n\nimport _ \"" + self + "/redisbackend\"\n\nfunc main() {}\n"
 	test := "package main\n\nimport _ \"" + self + "/conformance\"\n"
 	for name, text := range map[string]string{"go.mod": mod, "go.sum": string(sums), "main.go": program, "main_test.go": test} {

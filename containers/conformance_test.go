@@ -10,10 +10,10 @@ import (
 
 	"github.com/locker/locker"
 	"github.com/locker/locker/conformance"
-	"github.com/locker/locker/internal/etcdtest"
-	"github.com/locker/locker/internal/pgtest"
-	"github.com/locker/locker/internal/redistest"
 	"github.com/locker/locker/internal/servertest"
+	"github.com/locker/locker/internal/servertest/etcdtest"
+	"github.com/locker/locker/internal/servertest/pgtest"
+	"github.com/locker/locker/internal/servertest/redistest"
 )
 
 // onlyHere are the rows that need what no single machine has. With -short, groups of servers run no others.

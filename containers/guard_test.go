@@ -22,10 +22,10 @@ import (
 	"github.com/testcontainers/testcontainers-go/log"
 	"github.com/testcontainers/testcontainers-go/network"
 
-	"github.com/locker/locker/internal/etcdtest"
-	"github.com/locker/locker/internal/pgtest"
-	"github.com/locker/locker/internal/redistest"
 	"github.com/locker/locker/internal/servertest"
+	"github.com/locker/locker/internal/servertest/etcdtest"
+	"github.com/locker/locker/internal/servertest/pgtest"
+	"github.com/locker/locker/internal/servertest/redistest"
 )
 
 // guardOf makes a copy of this program the guard of that session, which it outlives. It reads from a pipe that only the

@@ -17,9 +17,9 @@ import (
 	"github.com/testcontainers/testcontainers-go/modules/redis"
 	tcnetwork "github.com/testcontainers/testcontainers-go/network"
 
-	"github.com/locker/locker/internal/etcdtest"
-	"github.com/locker/locker/internal/redistest"
 	"github.com/locker/locker/internal/servertest"
+	"github.com/locker/locker/internal/servertest/etcdtest"
+	"github.com/locker/locker/internal/servertest/redistest"
 )
 
 // imageOf is the image that a variable names, else the usual one. Where it cannot be had the test is skipped.

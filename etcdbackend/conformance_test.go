@@ -7,8 +7,8 @@ import (
 	"testing"
 
 	"github.com/locker/locker/conformance"
-	"github.com/locker/locker/internal/etcdtest"
 	"github.com/locker/locker/internal/servertest"
+	"github.com/locker/locker/internal/servertest/etcdtest"
 )
 
 func TestMain(m *testing.M) {

@@ -7,7 +7,7 @@ import (
 
 	"github.com/locker/locker"
 	"github.com/locker/locker/etcdbackend"
-	"github.com/locker/locker/internal/etcdtest"
+	"github.com/locker/locker/internal/servertest/etcdtest"
 )
 
 // open opens a Backend as another process would.

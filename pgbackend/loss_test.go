@@ -14,7 +14,7 @@ import (
 
 	"github.com/locker/locker"
 	"github.com/locker/locker/conformance"
-	"github.com/locker/locker/internal/pgtest"
+	"github.com/locker/locker/internal/servertest/pgtest"
 )
 
 // gotBy polls until the observer is granted the key "k", and returns when that was.

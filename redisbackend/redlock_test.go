@@ -12,8 +12,8 @@ import (
 	"github.com/redis/go-redis/v9"
 
 	"github.com/locker/locker"
-	"github.com/locker/locker/internal/redistest"
 	"github.com/locker/locker/internal/servertest"
+	"github.com/locker/locker/internal/servertest/redistest"
 	"github.com/locker/locker/redisbackend"
 )
 

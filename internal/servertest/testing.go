@@ -86,3 +86,11 @@ func ShortOf(t *testing.T, rows string) Rows {
 func (r Rows) Run(name string, test func(Rows)) bool {
 	return r.match.MatchString(name) == r.others || r.T.Run(name, func(t *testing.T) { test(Rows{T: t, match: r.match, others: r.others}) })
 }
+
+// Long skips a slow test under -short. "make test-all" runs it.
+func Long(tb testing.TB) {
+	tb.Helper()
+	if testing.Short() {
+		tb.Skip("long test: run without -short, or use make test-all")
+	}
+}

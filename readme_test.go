@@ -72,7 +72,7 @@ func TestGuarantees(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	files, err := filepath.Glob(filepath.Join("conformance", "rows_*.go"))
+	files, err := filepath.Glob(filepath.Join("conformance", "internal", "checks", "*.go"))
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -25,7 +25,7 @@ func TestDocument(t *testing.T) {
 			t.Errorf("the document has code that is not in the example:\n%s", block[1])
 		}
 	}
-	rows := readAll(t, filepath.Join("..", "..", "conformance", "rows_*.go"))
+	rows := readAll(t, filepath.Join("..", "..", "conformance", "internal", "checks", "*.go"))
 	for _, name := range regexp.MustCompile(`\*([a-z]+(?:-[a-z]+)*)\*`).FindAllStringSubmatch(string(text), -1) {
 		if !strings.Contains(rows, `"`+name[1]+`"`) {
 			t.Errorf("the document names the row %s, which the suite does not have", name[1])

@@ -1,0 +1,120 @@
+package conformance
+
+import (
+	"context"
+	"os/exec"
+	"time"
+
+	"github.com/locker/locker"
+	"github.com/locker/locker/conformance/internal/checks"
+	"github.com/locker/locker/conformance/internal/faultnet"
+)
+
+// Harness connects the suite to a backend. Only Open is required. A check that needs a field that
+// is not set is skipped, and the summary names the field.
+type Harness struct {
+	// Open returns a Locker with its own connections, as a separate process would have. All of its
+	// traffic must go through net: pass net.DialContext to the client library, or use net.Wrap for
+	// a backend that has no network. Closing the Locker must close every connection that Open made.
+	Open func(ctx context.Context, net *Network) (locker.Locker, error)
+	// TTL is the shortest TTL that the backend enforces precisely. The default is 2 s. The duration
+	// of the suite grows with it.
+	TTL time.Duration
+	// AtOnce is the number of checks that run concurrently. The default is 16. A lower value takes
+	// longer but needs fewer connections, because each check opens several Lockers.
+	AtOnce int
+
+	// Expire removes a lease from the server immediately, without involving its holder.
+	Expire func(ctx context.Context, lease locker.Lease) error
+	// EndWait destroys the server state, such as a session, that keeps a request in the queue while
+	// the client continues to wait. Leave it nil if only the waiter can give up its position.
+	EndWait func(ctx context.Context, waiting locker.Request) error
+	// Small is like Open but uses the smallest connection pool that the backend supports, to check
+	// that waiters leave a connection for renewals. If it is nil, Open is used.
+	Small func(ctx context.Context, net *Network) (locker.Locker, error)
+	// Server controls the server. Checks that use it run one at a time, after all others.
+	Server Server
+	// Cluster controls the members of a cluster. Checks that use it also run one at a time.
+	Cluster Cluster
+	// Process returns a command that calls [Serve] with the same server, usually by running this
+	// program again. Checks use it to kill or pause a holder. It must not set Stdin or Stdout.
+	Process func(ctx context.Context) *exec.Cmd
+	// Leftovers lists all of this harness's records on the server, and those that never expire.
+	Leftovers func(ctx context.Context) (all, immortal []string, err error)
+	// SeedToken sets the last token of a free key, to check that very large tokens are preserved.
+	// It must not affect other keys, so leave it nil if all keys share one counter.
+	SeedToken func(ctx context.Context, key string, token uint64) error
+	// Artifacts is an existing directory in which a failed check may write a file, such as a diagram
+	// of a history. The default is the system's temporary directory.
+	Artifacts string
+}
+
+// Server controls a server. Each function returns when the action is complete. Leave unsupported
+// actions nil.
+type Server struct {
+	Pause   func(context.Context) error // freezes it: it accepts connections but does not reply
+	Resume  func(context.Context) error // undoes Pause
+	Crash   func(context.Context) error // kills it and starts it with the data it had written
+	Restart func(context.Context) error // shuts it down cleanly and starts it with its data
+	Wipe    func(context.Context) error // kills it and starts it with no data
+	Kill    func(context.Context) error // kills it and leaves it down
+	Start   func(context.Context) error // starts it with its data after Kill
+}
+
+// Cluster controls a group of servers that share one set of locks and tolerate failed members.
+type Cluster struct {
+	// Members lists at least three servers. Each needs Pause, Resume, Kill and Start.
+	Members []Server
+	// Leader waits for a leader and returns its index in Members. Leave it nil if the cluster is
+	// leaderless.
+	Leader func(context.Context) (int, error)
+	// MoveLeader gracefully transfers leadership to another member.
+	MoveLeader func(context.Context) error
+	// Asynchronous reports that the leader grants locks without a quorum and replicates them later.
+	Asynchronous bool
+	// Isolate partitions a member from the other members but not from clients, and Rejoin undoes
+	// that. Leave them nil if the network cannot be partitioned, or if only fencing tokens protect
+	// against an isolated leader.
+	Isolate, Rejoin func(ctx context.Context, member int) error
+	// Election is the longest time that the cluster needs to replace a failed leader.
+	Election time.Duration
+}
+
+// internal converts h for package checks. The types are declared twice, not aliased, so that this
+// package's documentation shows their fields.
+func (h Harness) internal() checks.Harness {
+	cluster := checks.Cluster{
+		Leader:       h.Cluster.Leader,
+		MoveLeader:   h.Cluster.MoveLeader,
+		Asynchronous: h.Cluster.Asynchronous,
+		Isolate:      h.Cluster.Isolate,
+		Rejoin:       h.Cluster.Rejoin,
+		Election:     h.Cluster.Election,
+	}
+	for _, member := range h.Cluster.Members {
+		cluster.Members = append(cluster.Members, checks.Server(member))
+	}
+	return checks.Harness{
+		Open:      opener(h.Open),
+		TTL:       h.TTL,
+		AtOnce:    h.AtOnce,
+		Expire:    h.Expire,
+		EndWait:   h.EndWait,
+		Small:     opener(h.Small),
+		Server:    checks.Server(h.Server),
+		Cluster:   cluster,
+		Process:   h.Process,
+		Leftovers: h.Leftovers,
+		SeedToken: h.SeedToken,
+		Artifacts: h.Artifacts,
+	}
+}
+
+func opener(open func(context.Context, *Network) (locker.Locker, error)) checks.Opener {
+	if open == nil {
+		return nil
+	}
+	return func(ctx context.Context, net *faultnet.Network) (locker.Locker, error) {
+		return open(ctx, (*Network)(net))
+	}
+}

@@ -1,0 +1,84 @@
+package checks
+
+import (
+	"context"
+	"time"
+
+	"github.com/locker/locker"
+)
+
+var isolatedChecks = []check{
+	{
+		name: "leader-isolated",
+		clause: "A leader that is cut off from the other members, while clients still reach it, extends nothing that its " +
+			"successor gives away: the work is told before another can be granted the lock, and who has trust left for " +
+			"an election goes on with the successor.",
+		needs: needCluster | needLeader | needIsolate,
+		hurts: true,
+		run:   leaderIsolated,
+	},
+}
+
+// isolate cuts a member off from the others, until rejoin or the end of the check.
+func (t *trial) isolate(member int) (rejoin func()) {
+	t.outside("Isolate of a member", func(ctx context.Context) error { return t.Cluster.Isolate(ctx, member) })
+	isolated := true
+	t.cleanup(func() {
+		if isolated {
+			ctx, cancel := context.WithTimeout(context.WithoutCancel(t.ctx), 100*t.slack)
+			defer cancel()
+			if err := t.Cluster.Rejoin(ctx, member); err != nil {
+				t.Errorf(Hygiene, "the harness cannot undo Isolate of member %d: %v", member, err)
+			}
+		}
+	})
+	return func() {
+		t.outside("Rejoin of a member", func(ctx context.Context) error { return t.Cluster.Rejoin(ctx, member) })
+		isolated = false
+	}
+}
+
+func leaderIsolated(t *trial) {
+	m := t.members()
+	observer, _ := t.open()
+	long := 3*t.TTL + 3*t.Cluster.Election
+	client, spy, _ := t.spied(locker.WithTTL(long))
+	held := t.hold(client, t.key("held"))
+	locks := make([]*watched, 10)
+	nets := make([]*Network, len(locks))
+	for i := range locks {
+		var client *locker.Client
+		client, nets[i] = t.client()
+		locks[i] = t.hold(client, t.key(word(8)))
+	}
+	leader := m.leader()
+	rejoin := t.isolate(leader)
+	isolated := time.Now()
+	alone := t.Cluster.Election + t.TTL/2 // then another one leads, and trust is short
+	var renewals int64
+	// Others ask for the locks from the first moment, while their holders may still reach the old leader and soon nobody.
+	t.parallel(len(locks)+1, func(i int) {
+		if i == len(locks) {
+			t.pass(alone)
+			renewals = spy.renewals.Load()
+			for _, net := range nets {
+				net.Cut()
+			}
+			return
+		}
+		next, granted := t.takeOverAnyway(observer, locks[i], isolated.Add(alone+t.freedByNext()))
+		t.knew(locks[i], granted)
+		if next.Token <= locks[i].Token() {
+			t.Errorf(Hygiene, "token %d follows %d, after the leader was cut off", next.Token, locks[i].Token())
+		}
+	})
+	if next := m.leader(); next == leader {
+		t.Fatalf(Hygiene, "the harness's Isolate has not cut off the leader: it leads still")
+	}
+	t.eventually(time.Until(isolated.Add(long)), "a lock is renewed under another leader", func() bool { return spy.renewals.Load() > renewals })
+	rejoin()
+	t.mustBeHeld(observer, held.Key())
+	if err := held.Release(t.ctx); err != nil {
+		t.Errorf(Hygiene, "release of a lock that was held all the time: %v", err)
+	}
+}

@@ -312,6 +312,9 @@ func (r Reason) String() string {
 var (
 	// ErrHeld: somebody else holds the key.
 	ErrHeld = errors.New("locker: held by another")
+	// ErrUnavailable means that the server could not be reached or cannot serve requests for now,
+	// as during a restart or a failover. The same call may succeed later.
+	ErrUnavailable = errors.New("locker: server unavailable")
 	// ErrLost: the lock is definitely not held any more, and was not released.
 	ErrLost = errors.New("locker: lock lost")
 	// ErrReleased is the cause of a Lock's ended context after a normal Release.

@@ -17,7 +17,7 @@ const self = "github.com/locker/locker"
 
 // importRules lists what the packages in each directory tree may import, besides the standard
 // library and the same tree: packages of this module by path, and other modules by name. An entry
-// that ends in a slash allows every package below it. The nearest enclosing rule applies.
+// that ends in a slash allows a whole tree. The nearest enclosing rule applies.
 var importRules = map[string][]string{
 	".": {"internal/clock", "github.com/google/uuid"},
 
@@ -114,7 +114,7 @@ func TestImports(t *testing.T) {
 func importRule(name string) ([]string, bool) {
 	for dir := name; ; dir = path.Dir(dir) {
 		if allowed, ok := importRules[dir]; ok {
-			return append([]string{dir, dir + "/"}, allowed...), true
+			return append([]string{dir + "/"}, allowed...), true
 		}
 		if !strings.Contains(dir, "/") {
 			return nil, false
@@ -123,7 +123,7 @@ func importRule(name string) ([]string, bool) {
 }
 
 func covers(rule, name string) bool {
-	return rule == name || strings.HasSuffix(rule, "/") && strings.HasPrefix(name, rule)
+	return rule == name || strings.HasSuffix(rule, "/") && strings.HasPrefix(name+"/", rule)
 }
 
 // TestModules shows what a program that uses only Redis gets into its module graph. Each line may raise a version there.

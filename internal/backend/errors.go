@@ -1,0 +1,42 @@
+package backend
+
+import (
+	"context"
+	"errors"
+	"fmt"
+
+	"github.com/locker/locker"
+)
+
+// Wrap returns err as a [*locker.Error]. It leaves alone nil and the plain results of a call:
+// ErrLost, ErrHeld and a *HeldError.
+//
+//nolint:errorlint // a wrapped ErrHeld or ErrLost is not a plain result
+func Wrap(backend, op, key string, err error) error {
+	if _, held := err.(*locker.HeldError); held || err == nil || err == locker.ErrHeld || err == locker.ErrLost {
+		return err
+	}
+	return &locker.Error{Op: op, Key: key, Backend: backend, Err: err}
+}
+
+// Interrupted makes a failed call's error match the reason why ctx ended, if it has ended.
+// The context comes from [Gate.Enter], and the call must not have left the gate yet.
+func Interrupted(ctx context.Context, err error) error {
+	switch {
+	case err == nil || ctx.Err() == nil:
+		return err
+	case errors.Is(context.Cause(ctx), locker.ErrClosed):
+		return locker.ErrClosed
+	case errors.Is(err, ctx.Err()):
+		return err
+	}
+	return fmt.Errorf("%w: %w", ctx.Err(), err)
+}
+
+// Unavailable makes a non-nil err match [locker.ErrUnavailable].
+func Unavailable(err error) error {
+	if err == nil || errors.Is(err, locker.ErrUnavailable) {
+		return err
+	}
+	return fmt.Errorf("%w: %w", locker.ErrUnavailable, err)
+}

@@ -40,6 +40,11 @@ var importRules = map[string][]string{
 
 	"internal/backend": {".", "internal/clock"},
 
+	"internal/compat": {
+		".", "filebackend", "redisbackend", "etcdbackend", "pgbackend",
+		"github.com/redis/go-redis/v9", "go.etcd.io/etcd/client/v3", "github.com/jackc/pgx/v5",
+	},
+
 	"internal/servertest": {
 		".", "conformance", "redisbackend", "etcdbackend", "pgbackend",
 		"github.com/redis/go-redis/v9", "go.etcd.io/etcd/client/v3", "go.uber.org/zap", "github.com/jackc/pgx/v5",

@@ -1,0 +1,9 @@
+// Package compat tests the working tree against the released version, which it builds from git
+// history. The public API must stay compatible, and processes of both versions must be able to
+// share locks and guard values.
+//
+// The tests are skipped under -short. They are also skipped if the history is missing, unless
+// LOCKER_TEST_REQUIRE names "history". To test one backend:
+//
+//	go test ./internal/compat -run 'TestMixedVersions/^etcd$'
+package compat

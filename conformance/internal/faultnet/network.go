@@ -22,26 +22,28 @@ import (
 // requests arrive late on real networks.
 type Network struct {
 	mu      sync.Mutex // of everything below, and of the connections and calls
-	changed *sync.Cond // what dials wait for; each connection and call has one of its own
+	changed *sync.Cond // what dials and AwaitRequest wait for; each connection and call has one of its own
 	wakeUps int        // of waiting goroutines, to see that a packet wakes nobody whom it does not concern
 	faults  faults
 	swallow chan struct{} // not nil: SwallowReply is armed; closed when it has happened
 	deaf    chan struct{} // not nil: that one has dropped a reply, and drops all others until it resets the link
 	closed  bool
 
-	labelBy func(written []byte) string
-	gates   map[string]bool // the labels that have a Gate
-	conns   map[*conn]bool  // until both their pumps have ended
-	calls   map[*call]bool  // of wrapped Lockers, until they have ended at the server
-	late    []func() error  // what Close still has to close
-	stats   Stats
-	naming  []*naming
-	started sync.WaitGroup // pumps and calls
+	observer func(event string)
+	labelBy  func(written []byte) string
+	gates    map[string]bool // the labels that have a Gate
+	conns    map[*conn]bool  // until both their pumps have ended
+	calls    map[*call]bool  // of wrapped Lockers, until they have ended at the server
+	late     []func() error  // what Close still has to close
+	stats    Stats
+	naming   []*naming
+	started  sync.WaitGroup // pumps and calls
 }
 
 // faults are the conditions of a link.
 type faults struct {
 	cut, hung, held bool
+	repliesHeld     bool
 	cutLabels       map[string]bool
 	up, down        time.Duration
 }
@@ -63,10 +65,12 @@ type naming struct {
 
 // flight is a packet's way in one direction.
 type flight struct {
-	label  string
-	up     bool
-	due    time.Time // it arrives no earlier
-	landed bool      // Land lets it through
+	label   string
+	up      bool
+	due     time.Time // it arrives no earlier
+	landed  bool      // Land lets it through
+	stepped bool      // Step lets it through
+	seq     int64     // orders the requests of all connections
 }
 
 // NewNetwork makes a link without faults. Close it after use.
@@ -151,6 +155,7 @@ func (n *Network) Has(label string) bool {
 // Cut lets every packet vanish, both ways, the end of a connection included: to the server a client that is cut and
 // closes its connections has vanished half-open. Dials wait. With labels, only connections with one of them are cut.
 func (n *Network) Cut(labels ...string) {
+	n.report("network cut")
 	n.change(func(f *faults) {
 		f.cut = f.cut || len(labels) == 0
 		for _, label := range labels {
@@ -163,21 +168,29 @@ func (n *Network) Cut(labels ...string) {
 }
 
 // Hang makes the servers look stopped: they accept connections and bytes, and nothing happens.
-func (n *Network) Hang() { n.change(func(f *faults) { f.hung = true }) }
+func (n *Network) Hang() {
+	n.report("server hangs")
+	n.change(func(f *faults) { f.hung = true })
+}
 
 // Delay makes each packet take that long, to the server and from it.
 func (n *Network) Delay(up, down time.Duration) {
+	n.report("network delayed")
 	n.change(func(f *faults) { f.up, f.down = up, down })
 }
 
 // Hold keeps all requests on their way from now on; replies arrive.
-func (n *Network) Hold() { n.change(func(f *faults) { f.held = true }) }
+func (n *Network) Hold() {
+	n.report("requests held back")
+	n.change(func(f *faults) { f.held = true })
+}
 
 // Land delivers the requests that are held so far, also those whose senders have given up, and returns when each
 // connection that carried one has been answered. Requests made later are held as before. A connection may have carried
 // nothing that is answered, such as the acknowledgement of a ping: once another one was answered it is not waited for
 // any longer than muteFor.
 func (n *Network) Land(ctx context.Context) error {
+	n.report("held requests delivered")
 	defer context.AfterFunc(ctx, func() {
 		n.mu.Lock()
 		defer n.mu.Unlock()
@@ -218,6 +231,7 @@ const muteFor = 100 * time.Millisecond
 
 // Reset resets every connection now, for both sides and also where it is cut; new ones can be made.
 func (n *Network) Reset() {
+	n.report("connections reset")
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	n.reset()
@@ -240,6 +254,7 @@ func (n *Network) reset() {
 // and the reset comes muteFor later. On a connection on which an earlier request is still unanswered, it may be that one's
 // reply which is dropped, and the new request may not have arrived.
 func (n *Network) SwallowReply() (swallowed <-chan struct{}) {
+	n.report("next reply will be dropped")
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	n.swallow = make(chan struct{})
@@ -268,6 +283,7 @@ func (n *Network) swallowed(swallow chan struct{}) {
 
 // Heal undoes all faults. What was kept back arrives.
 func (n *Network) Heal() {
+	n.report("network healed")
 	n.change(func(f *faults) { *f = faults{} })
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -374,15 +390,14 @@ func (n *Network) after(d time.Duration, changed *sync.Cond) time.Time {
 // takeOff starts a flight under the present delay. Its end is a change.
 func (n *Network) takeOff(label string, up bool, changed *sync.Cond) flight {
 	if up {
-		return flight{label: label, up: true, due: n.after(n.faults.up, changed)}
+		return flight{label: label, up: true, seq: n.stats.Requests, due: n.after(n.faults.up, changed)}
 	}
 	return flight{label: label, due: n.after(n.faults.down, changed)}
 }
 
 // passes is true if no fault stops the flight.
 func (n *Network) passes(f *flight) bool {
-	held := n.faults.held && f.up && !f.landed
-	return !n.faults.cut && !n.faults.hung && !n.faults.cutLabels[f.label] && !held
+	return !n.faults.cut && !n.faults.hung && !n.faults.cutLabels[f.label] && !n.holds(f)
 }
 
 // arrives is true if the flight is over: nothing stops it and its delay has passed.
@@ -391,6 +406,9 @@ func (n *Network) arrives(f *flight) bool { return n.passes(f) && !f.due.After(t
 // countRequest counts one request, whose text is in one or more parts.
 func (n *Network) countRequest(parts ...[]byte) {
 	n.stats.Requests++
+	if n.faults.held {
+		n.changed.Broadcast() // for AwaitRequest
+	}
 	for _, part := range parts {
 		n.stats.BytesUp += int64(len(part))
 	}

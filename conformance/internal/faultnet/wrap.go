@@ -149,7 +149,7 @@ func (c *call) land() {
 
 // idle is true without faults.
 func (n *Network) idle() bool {
-	return n.faults.up == 0 && n.faults.down == 0 && n.passes(&flight{up: true})
+	return n.faults.up == 0 && n.faults.down == 0 && n.passes(&flight{up: true}) && n.passes(&flight{})
 }
 
 // serve carries the request to the backend and the reply back.

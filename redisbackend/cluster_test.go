@@ -36,6 +36,7 @@ func TestClusterURLs(t *testing.T) {
 }
 
 func TestWrongClusters(t *testing.T) {
+	servertest.Long(t)
 	t.Parallel()
 	refuses(t, "redis+cluster://"+start(t).Addr, "the server is not one of a cluster: write redis://")
 	cluster := servertest.Cluster(t, servertest.ClusterOptions{Password: "s3cret"})
@@ -73,6 +74,7 @@ func TestWrongClusters(t *testing.T) {
 }
 
 func TestSlots(t *testing.T) {
+	servertest.Long(t)
 	t.Parallel()
 	cluster := servertest.Cluster(t, servertest.ClusterOptions{})
 	for _, key := range []string{"locker:{k}", "app:{invoice/42}", "{ä%7B%7D}", "locker:{" + strings.Repeat("x", 500) + "}:seen"} {
@@ -146,6 +148,7 @@ func TestSlots(t *testing.T) {
 
 // A primary that hangs holds up nothing but its own locks.
 func TestClusterHungServer(t *testing.T) {
+	servertest.Long(t)
 	t.Parallel()
 	cluster := servertest.Cluster(t, servertest.ClusterOptions{})
 	l := open(t, cluster.URL)
@@ -190,6 +193,7 @@ func TestClusterHungServer(t *testing.T) {
 
 // Nobody sees that slots are being moved.
 func TestClusterResharding(t *testing.T) {
+	servertest.Long(t)
 	t.Parallel()
 	cluster := servertest.Cluster(t, servertest.ClusterOptions{})
 	l, other := open(t, cluster.URL), open(t, cluster.URL)
@@ -296,6 +300,7 @@ func sameSlot(slot, n int) (keys []string) {
 
 // A replica takes over from a primary that was killed. Locks that it had confirmed stay held, and those who wait go on waiting.
 func TestClusterFailover(t *testing.T) {
+	servertest.Long(t)
 	t.Parallel()
 	for _, params := range []string{"?replicas=1", ""} {
 		t.Run(params, func(t *testing.T) {
@@ -358,6 +363,7 @@ func TestClusterFailover(t *testing.T) {
 // A holder that still reaches a primary which was cut off from all other servers. With the replica's confirmation demanded it is told
 // before another is granted the lock, else by its deadline: such a primary stops by itself.
 func TestClusterIsolatedPrimary(t *testing.T) {
+	servertest.Long(t)
 	t.Parallel()
 	for _, params := range []string{"?replicas=1", ""} {
 		t.Run(params, func(t *testing.T) {

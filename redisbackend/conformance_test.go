@@ -37,29 +37,26 @@ func TestRedisConformance(t *testing.T) {
 
 // TestClientConformance runs on a client that was handed in.
 func TestClientConformance(t *testing.T) {
+	servertest.Long(t)
 	t.Parallel()
-	rows := servertest.Short(t, "ambiguous|idempotent|late-acquire|^(hang|blip|exclusive|cancel-waiting|neighbours-survive|wait-bound)$")
-	conformance.Run(rows, redistest.ClientHarness(t, servertest.Redis(t, servertest.RedisOptions{})))
+	conformance.Run(t, redistest.ClientHarness(t, servertest.Redis(t, servertest.RedisOptions{})))
 }
-
-// loads are the rows that make five servers work hardest: -short leaves them out.
-const loads = "^(belief-windows|tokens-increase|no-leftovers|nothing-piles-up|locks-are-not-forgotten|wait-bound-race|neighbours-survive)$"
 
 // TestRedlockConformance runs the suite on five servers of its own.
 func TestRedlockConformance(t *testing.T) {
+	servertest.Long(t)
 	t.Parallel()
-	conformance.Run(servertest.ShortOf(t, loads), redistest.RedlockHarness(t, servertest.RedisServers(t, 5)))
+	conformance.Run(t, redistest.RedlockHarness(t, servertest.RedisServers(t, 5)))
 }
 
-// failover are the rows in which servers that follow each other differ from one.
-const failover = "member|leader|majority|restart|crash|wakeup|under-faults|^(server-pause|exclusive|evicted|break|blip|late-acquire|linearizable|handover)$"
-
 func TestSentinelConformance(t *testing.T) {
+	servertest.Long(t)
 	t.Parallel()
-	conformance.Run(servertest.Short(t, failover), redistest.SentinelHarness(t, servertest.Sentinel(t, servertest.SentinelOptions{})))
+	conformance.Run(t, redistest.SentinelHarness(t, servertest.Sentinel(t, servertest.SentinelOptions{})))
 }
 
 func TestClusterConformance(t *testing.T) {
+	servertest.Long(t)
 	t.Parallel()
-	conformance.Run(servertest.Short(t, failover), redistest.ClusterHarness(t, servertest.Cluster(t, servertest.ClusterOptions{})))
+	conformance.Run(t, redistest.ClusterHarness(t, servertest.Cluster(t, servertest.ClusterOptions{})))
 }

@@ -323,6 +323,7 @@ func TestAcquireOverDeadConnections(t *testing.T) {
 
 // A pool of two connections leaves one for requests. Should it die, the next heartbeat need not wait until the first is over.
 func TestExtendOverADeadConnection(t *testing.T) {
+	servertest.Long(t)
 	t.Parallel()
 	server := start(t)
 	server.URL += "?pool_size=2"

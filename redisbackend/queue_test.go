@@ -52,6 +52,7 @@ func TestWaitersAreServedInOrder(t *testing.T) {
 
 // Clients that take a lock in turn: each turn costs a request that waits, one that is granted, and a release, however many there are.
 func TestTurnsCostFewRequests(t *testing.T) {
+	servertest.Long(t)
 	t.Parallel()
 	server := start(t)
 	const clients, turns = 10, 30
@@ -357,6 +358,7 @@ func TestLostWakeUp(t *testing.T) {
 
 // Those who come later pass a waiter that is not heard in its turn, but not again and again.
 func TestLostWakeUpsAmongNewcomers(t *testing.T) {
+	servertest.Long(t)
 	t.Parallel()
 	server := start(t)
 	holder, waiter := open(t, server.URL), deaf(t, server)
@@ -520,6 +522,7 @@ func TestOrderWhenTheClockIsSetBack(t *testing.T) {
 
 // While the holder keeps the lock, a waiter costs the server less than a command in a second.
 func TestWaitersAreQuiet(t *testing.T) {
+	servertest.Long(t)
 	t.Parallel()
 	server := start(t)
 	holder := open(t, server.URL)
@@ -582,6 +585,7 @@ func TestWaitSurvivesABlip(t *testing.T) {
 }
 
 func TestWaitEndsWithTheServer(t *testing.T) {
+	servertest.Long(t)
 	t.Parallel()
 	server := start(t)
 	holder, waiter := open(t, server.URL), open(t, server.URL)

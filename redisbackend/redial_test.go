@@ -49,6 +49,7 @@ func (r *refusable) refuse(refuses bool) {
 
 // Servers that are back are of use at once, however often they could not be reached.
 func TestServersAreBack(t *testing.T) {
+	servertest.Long(t)
 	t.Parallel()
 	for name, url := range map[string]func(t *testing.T) string{
 		"one server": func(t *testing.T) string {

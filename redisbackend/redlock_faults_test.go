@@ -28,6 +28,7 @@ type belief struct {
 // TestRedlockFaults kills or stops a random minority every second, and takes one server's memory away per quarantine, while
 // eight clients lock and write through a guard.
 func TestRedlockFaults(t *testing.T) {
+	servertest.Long(t)
 	t.Parallel()
 	const keys, quarantine = 3, 3 * time.Second
 	group := servertest.RedisServers(t, 5)

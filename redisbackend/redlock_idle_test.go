@@ -15,6 +15,7 @@ import (
 // redlock_idle.lua answers the common case by itself. In whatever state a lock is, that must be what the rest of the script
 // would have answered, and leave the same behind.
 func TestRedlockIdleDoesAsTheRest(t *testing.T) {
+	servertest.Long(t)
 	t.Parallel()
 	const early = " state and marker and"
 	whole := redlockAcquireScript.text().source

@@ -18,6 +18,7 @@ import (
 // Servers that hung find requests on their connections when they go on, also those of locks that were released meanwhile. They vote for
 // nobody then.
 func TestRedlockAfterAHang(t *testing.T) {
+	servertest.Long(t)
 	t.Parallel()
 	for _, hang := range []time.Duration{2 * time.Second, 6 * time.Second} {
 		t.Run(hang.String(), func(t *testing.T) {
@@ -111,6 +112,7 @@ func (c stalled) Close() error { // comes late, too
 
 // A release needs a new connection, and the link lets none be made until the request for the vote has arrived.
 func TestRedlockReleaseOverABadLink(t *testing.T) {
+	servertest.Long(t)
 	t.Parallel()
 	group := servertest.RedisServers(t, 3)
 	var link stalling
@@ -152,6 +154,7 @@ func TestRedlockReleaseOverABadLink(t *testing.T) {
 
 // Who loses the lock before the servers' messages can reach him is told as soon as they can.
 func TestRedlockTellsOfALossBeforeTheSubscription(t *testing.T) {
+	servertest.Long(t)
 	t.Parallel()
 	group := servertest.RedisServers(t, 5)
 	link := deafLink(t)

@@ -3,6 +3,7 @@ package redisbackend
 import (
 	"flag"
 	"fmt"
+	"github.com/locker/locker/internal/servertest"
 	"testing"
 )
 
@@ -45,6 +46,7 @@ func TestRedlockModel(t *testing.T) {
 
 // TestRedlockModelFindsFaults leaves out one rule at a time. A rule whose lack is not seen would not be checked.
 func TestRedlockModelFindsFaults(t *testing.T) {
+	servertest.Long(t)
 	t.Parallel()
 	for name, mutant := range map[string]struct {
 		rules modelRules

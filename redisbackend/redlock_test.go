@@ -43,6 +43,7 @@ func openRedlockConfig(t testing.TB, rawURL string, cfg locker.Config) locker.Lo
 }
 
 func TestRedlockRefusesWrongServers(t *testing.T) {
+	servertest.Long(t)
 	t.Parallel()
 	group := servertest.RedisServers(t, 3)
 	addr := func(i int) string { return group.Members[i].Addr }
@@ -108,6 +109,7 @@ func TestRedlockOfClients(t *testing.T) {
 
 // Servers that are used for the first time may have lost what they knew: they stay out of votes at first.
 func TestRedlockQuarantine(t *testing.T) {
+	servertest.Long(t)
 	t.Parallel()
 	const ttl = 3600 * time.Millisecond // and a tenth more is less than the quarantine
 	group := servertest.RedisServers(t, 3)
@@ -169,6 +171,7 @@ func TestRedlockQuarantine(t *testing.T) {
 
 // A restart is a loss of memory, unless the servers are durable.
 func TestRedlockRestart(t *testing.T) {
+	servertest.Long(t)
 	t.Parallel()
 	for _, durable := range []bool{false, true} {
 		t.Run(fmt.Sprint("durable ", durable), func(t *testing.T) {
@@ -195,6 +198,7 @@ func TestRedlockRestart(t *testing.T) {
 // What a server voted until it ended may be forgotten, so the quarantine counts from no earlier than the start of the next process.
 // Redis tells the time since then in whole seconds.
 func TestRedlockQuarantineCountsFromTheStart(t *testing.T) {
+	servertest.Long(t)
 	t.Parallel()
 	group := servertest.RedisServers(t, 3)
 	redistest.Remember(t, group, redisbackend.DefaultPrefix)
@@ -219,6 +223,7 @@ func TestRedlockQuarantineCountsFromTheStart(t *testing.T) {
 
 // Two servers that have not voted are back, and two that have are down: nobody but the last of the voters knows the lock.
 func TestRedlockReleaseWhenOthersAreUp(t *testing.T) {
+	servertest.Long(t)
 	t.Parallel()
 	group := servertest.RedisServers(t, 5)
 	l := redlock(t, group, "durable=true")
@@ -242,6 +247,7 @@ func TestRedlockReleaseWhenOthersAreUp(t *testing.T) {
 
 // An Extend tells the lock to servers that were down, and never more than that.
 func TestRedlockRepairs(t *testing.T) {
+	servertest.Long(t)
 	t.Parallel()
 	group := servertest.RedisServers(t, 5)
 	l := redlock(t, group, "durable=true")
@@ -294,6 +300,7 @@ func TestRedlockRepairs(t *testing.T) {
 
 // A minority that hangs costs no call any time.
 func TestRedlockHungMinority(t *testing.T) {
+	servertest.Long(t)
 	t.Parallel()
 	group := servertest.RedisServers(t, 5)
 	l := redlock(t, group, "durable=true")
@@ -339,6 +346,7 @@ func TestRedlockHungMinority(t *testing.T) {
 // A request that most servers grant at once may have been refused by one that had not heard of the last release yet. It does not
 // stay in that server's queue: the next ones would be held up by it, if others are down.
 func TestRedlockGrantLeavesNoQueue(t *testing.T) {
+	servertest.Long(t)
 	t.Parallel()
 	group := servertest.RedisServers(t, 5)
 	lockers := []locker.Locker{redlock(t, group, "durable=true"), openRedlock(t, group.URL+"?durable=true")}
@@ -367,6 +375,7 @@ func TestRedlockGrantLeavesNoQueue(t *testing.T) {
 
 // Tokens grow when servers have seen different ones.
 func TestRedlockTokensAreWrittenBack(t *testing.T) {
+	servertest.Long(t)
 	t.Parallel()
 	group := servertest.RedisServers(t, 5)
 	l := redlock(t, group, "durable=true")
@@ -399,6 +408,7 @@ func TestRedlockTokensAreWrittenBack(t *testing.T) {
 }
 
 func TestRedlockForget(t *testing.T) {
+	servertest.Long(t)
 	t.Parallel()
 	group := servertest.RedisServers(t, 3)
 	l := redlock(t, group, "durable=true")
@@ -432,6 +442,7 @@ func TestRedlockForget(t *testing.T) {
 // Two servers have not heard yet that a lock was released, and a third one answers late. Whether the lock is held depends on that one: it
 // is asked once more.
 func TestRedlockAsksOnceMore(t *testing.T) {
+	servertest.Long(t)
 	t.Parallel()
 	group := servertest.RedisServers(t, 5)
 	l := redlock(t, group, "durable=true")
@@ -457,6 +468,7 @@ func TestRedlockAsksOnceMore(t *testing.T) {
 // Behind one of the addresses a replica has taken over from its primary, and lacks what that one had not sent it yet. It knows since when
 // the primary remembered everything, and has run for longer than a quarantine itself.
 func TestRedlockPromotedReplica(t *testing.T) {
+	servertest.Long(t)
 	t.Parallel()
 	for _, params := range []string{"quarantine=2s", "quarantine=2s&durable=true"} {
 		t.Run(params, func(t *testing.T) {
@@ -488,6 +500,7 @@ func TestRedlockPromotedReplica(t *testing.T) {
 // The clocks of all servers were ahead when they were used first, and were set back. They stay out of votes for a quarantine, and not for
 // as long as their clocks were ahead.
 func TestRedlockClocksSetBack(t *testing.T) {
+	servertest.Long(t)
 	t.Parallel()
 	group := servertest.RedisServers(t, 3)
 	l := redlock(t, group, "quarantine=1s")
@@ -509,6 +522,7 @@ func TestRedlockClocksSetBack(t *testing.T) {
 
 // A server that has forgotten a lock must not vote again before the lock's time is over.
 func TestRedlockTTLWithinTheQuarantine(t *testing.T) {
+	servertest.Long(t)
 	t.Parallel()
 	l := redlock(t, servertest.RedisServers(t, 3), "quarantine=10s")
 	req := try("k")
@@ -523,6 +537,7 @@ func TestRedlockTTLWithinTheQuarantine(t *testing.T) {
 // A lock was won while one server had voted for somebody else. It hears of the lock soon, so that it can be held without one of those that
 // have granted it.
 func TestRedlockTellsThoseThatRefused(t *testing.T) {
+	servertest.Long(t)
 	t.Parallel()
 	group := servertest.RedisServers(t, 3)
 	l := redlock(t, group, "")

@@ -26,6 +26,7 @@ func (c unsubscribed) Write(p []byte) (int, error) {
 
 // Those who wait are woken though only one server's messages reach them, and no more ask after a release than need to.
 func TestRedlockWakeUps(t *testing.T) {
+	servertest.Long(t)
 	t.Parallel()
 	group := servertest.RedisServers(t, 3)
 	l := redlock(t, group, "durable=true")

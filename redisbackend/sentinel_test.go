@@ -37,6 +37,7 @@ func TestSentinelURLs(t *testing.T) {
 }
 
 func TestWrongSentinels(t *testing.T) {
+	servertest.Long(t)
 	t.Parallel()
 	group := servertest.Sentinel(t, servertest.SentinelOptions{Password: "s3cret", SentinelPassword: "s3cret2"})
 	with := func(change func(*url.URL)) string {
@@ -69,6 +70,7 @@ func TestWrongSentinels(t *testing.T) {
 
 // Two of three Sentinels do not answer: one stands still, one is down. Nobody waits for them.
 func TestSentinelsDown(t *testing.T) {
+	servertest.Long(t)
 	t.Parallel()
 	group := servertest.Sentinel(t, servertest.SentinelOptions{})
 	l := open(t, group.URL)
@@ -170,6 +172,7 @@ func (q questions) Write(b []byte) (int, error) {
 
 // Another server takes over, and no Sentinel answers who it is. They are asked again.
 func TestSentinelsAskedAgain(t *testing.T) {
+	servertest.Long(t)
 	t.Parallel()
 	group := servertest.Sentinel(t, servertest.SentinelOptions{})
 	link := linkTo(group)
@@ -188,6 +191,7 @@ func TestSentinelsAskedAgain(t *testing.T) {
 // No Sentinel can be reached, and connections to the primary have to be made anew. That does not take as long as a Sentinel may take for
 // an answer: many calls have less time.
 func TestSentinelsVanish(t *testing.T) {
+	servertest.Long(t)
 	t.Parallel()
 	group := servertest.Sentinel(t, servertest.SentinelOptions{})
 	link := linkTo(group)
@@ -273,6 +277,7 @@ func TestSentinelFailoverWithWaiters(t *testing.T) { // alone: Sentinels need th
 
 // An operator's failover costs no lock whose TTL is longer than the Sentinels need for it.
 func TestSentinelFailover(t *testing.T) {
+	servertest.Long(t)
 	t.Parallel()
 	group := servertest.Sentinel(t, servertest.SentinelOptions{})
 	l := open(t, group.URL)
@@ -308,6 +313,7 @@ func TestSentinelFailover(t *testing.T) {
 // An ordered failover begins with a replica that becomes a primary, and for about a second nobody else hears of it. What the old
 // primary grants and extends meanwhile is not known to the new one: it counts only for those who do not demand all replicas.
 func TestSentinelFailoverBegins(t *testing.T) {
+	servertest.Long(t)
 	t.Parallel()
 	group := servertest.Sentinel(t, servertest.SentinelOptions{})
 	all, some := open(t, group.URL+"?replicas=2"), open(t, group.URL+"?replicas=1")
@@ -359,6 +365,7 @@ func handedIn(t *testing.T, group *servertest.SentinelGroup, opts redisbackend.O
 // A holder that still reaches a primary which was cut off from everybody else goes on extending, and another server takes over. What
 // comes of it depends on what the holder demands, and on whether it hears the Sentinels.
 func TestSentinelIsolatedPrimary(t *testing.T) {
+	servertest.Long(t)
 	t.Parallel()
 	const ttl = 2 * time.Second
 	for _, c := range []struct {

@@ -72,6 +72,7 @@ func TestBadURLs(t *testing.T) {
 }
 
 func TestWrongServers(t *testing.T) {
+	servertest.Long(t)
 	t.Parallel()
 	answering := func(reply string) string {
 		return fake(t, func(conn net.Conn) {
@@ -244,6 +245,7 @@ func TestOutOfMemory(t *testing.T) {
 }
 
 func TestReplicas(t *testing.T) {
+	servertest.Long(t)
 	t.Parallel()
 	primary, server := start(t, "--repl-diskless-sync-delay", "0"), start(t)
 	l := open(t, primary.URL+"?replicas=1")

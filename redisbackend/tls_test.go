@@ -39,18 +39,21 @@ func overTLS(t *testing.T, rawURL, params string) {
 }
 
 func TestSentinelTLS(t *testing.T) {
+	servertest.Long(t)
 	t.Parallel()
 	group := servertest.Sentinel(t, servertest.SentinelOptions{TLS: true})
 	overTLS(t, group.URL, "?ca="+certOf(group.Members[0]))
 }
 
 func TestClusterTLS(t *testing.T) {
+	servertest.Long(t)
 	t.Parallel()
 	cluster := servertest.Cluster(t, servertest.ClusterOptions{TLS: true})
 	overTLS(t, cluster.URL, "?ca="+certOf(cluster.Members[0]))
 }
 
 func TestRedlockTLS(t *testing.T) {
+	servertest.Long(t)
 	t.Parallel()
 	var hosts []string
 	var authorities bytes.Buffer
@@ -72,6 +75,7 @@ func TestRedlockTLS(t *testing.T) {
 
 // TestTLSConnectionThatWasIdle: the server has closed a connection for which there was no use. The next lock takes another one.
 func TestTLSConnectionThatWasIdle(t *testing.T) {
+	servertest.Long(t)
 	t.Parallel()
 	server := servertest.Redis(t, servertest.RedisOptions{TLS: true, Private: true, Args: []string{"--timeout", "1"}})
 	l := open(t, strings.Replace(server.URL, "redis://", "rediss://", 1)+"?ca="+certOf(server))

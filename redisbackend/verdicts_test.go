@@ -51,6 +51,7 @@ func TestLoneOldSentinel(t *testing.T) {
 
 // TestClusterIsSetUpAnew: a cluster was made anew, and counts its epochs from the beginning.
 func TestClusterIsSetUpAnew(t *testing.T) {
+	servertest.Long(t)
 	t.Parallel()
 	bus, err := servertest.FreePort(t.Context())
 	if err != nil {

@@ -7,6 +7,7 @@ import (
 )
 
 func TestSentinel(t *testing.T) {
+	Long(t)
 	t.Parallel()
 	g := Sentinel(t, SentinelOptions{Password: "s3cret", SentinelPassword: "other"})
 	first, err := g.Primary(t.Context())

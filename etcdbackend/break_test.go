@@ -13,6 +13,7 @@ import (
 // revision which the server has passed is served every 100 ms. What else the machine does shows in the calls, too. It is
 // not parallel to other tests.
 func TestBreakOfAFirstLock(t *testing.T) {
+	servertest.Long(t)
 	server := servertest.Etcd(t, servertest.EtcdOptions{Private: true})
 	operator := open(t, server.URL)
 	var told, calls []time.Duration

@@ -29,16 +29,14 @@ func TestMain(m *testing.M) {
 // exampleAddr is where the examples find an etcd.
 var exampleAddr func() string
 
-// clustered are the rows in which three servers differ from one.
-const clustered = "server|member|leader|majority|restart|crash|lost|late|under-faults|^(exclusive|evicted|blip|linearizable|handover)"
-
 // TestEtcdConformance runs on the server that LOCKER_TEST_ETCD names, else on a private one, which the suite also hurts.
 func TestEtcdConformance(t *testing.T) {
 	t.Parallel()
-	conformance.Run(servertest.ShortOf(t, clustered), etcdtest.Harness(t, servertest.Etcd(t, servertest.EtcdOptions{})))
+	conformance.Run(t, etcdtest.Harness(t, servertest.Etcd(t, servertest.EtcdOptions{})))
 }
 
 // TestEtcdClusterConformance runs alone: three members and their clients keep the processors busy enough.
 func TestEtcdClusterConformance(t *testing.T) {
-	conformance.Run(servertest.Short(t, clustered), etcdtest.ClusterHarness(t, servertest.EtcdThree(t)))
+	servertest.Long(t)
+	conformance.Run(t, etcdtest.ClusterHarness(t, servertest.EtcdThree(t)))
 }

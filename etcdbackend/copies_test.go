@@ -106,6 +106,7 @@ func TestLateCopies(t *testing.T) {
 // TestManyHang: a member answers none of many calls, and neither the first copies of them. Those do not keep the next copies from
 // being sent.
 func TestManyHang(t *testing.T) {
+	servertest.Long(t)
 	t.Parallel()
 	server := servertest.Etcd(t, servertest.EtcdOptions{Private: true})
 	var armed atomic.Bool
@@ -293,6 +294,7 @@ func TestStreamsThatFail(t *testing.T) {
 // TestFewStreams: the member that keepalives go to has stopped while many locks are renewed. They take other streams together: with
 // users, each stream costs the server the check of a password.
 func TestFewStreams(t *testing.T) {
+	servertest.Long(t)
 	t.Parallel()
 	server := servertest.Etcd(t, servertest.EtcdOptions{Private: true})
 	var silent atomic.Bool
@@ -337,6 +339,7 @@ func TestFewStreams(t *testing.T) {
 // TestFailedGrant: a lease was granted, and no answer came for so long that the call has failed. It is revoked late, and must not be that of the
 // next lock by then.
 func TestFailedGrant(t *testing.T) {
+	servertest.Long(t)
 	t.Parallel()
 	server := servertest.Etcd(t, servertest.EtcdOptions{Private: true})
 	var silent atomic.Bool

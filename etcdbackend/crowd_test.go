@@ -80,6 +80,7 @@ func waitLong(t *testing.T, b *etcdbackend.Backend, holder locker.Locker, keys i
 // TestFewKeepalives: a client that waits for many locks sends no more keepalives than one that waits for one. It gets each of them with a
 // lease that no other shares, also if what it has sent before comes late.
 func TestFewKeepalives(t *testing.T) {
+	servertest.Long(t)
 	t.Parallel()
 	server := servertest.Etcd(t, servertest.EtcdOptions{Private: true})
 	var beats, requests atomic.Int32
@@ -142,6 +143,7 @@ func TestFewKeepalives(t *testing.T) {
 // TestNoGhostInACrowd: a request that waited with others gives up, and what it has sent to share their lease comes late. Its key does not
 // stay in the queue for as long as the others wait.
 func TestNoGhostInACrowd(t *testing.T) {
+	servertest.Long(t)
 	t.Parallel()
 	server := servertest.Etcd(t, servertest.EtcdOptions{Private: true})
 	var sent writes
@@ -191,6 +193,7 @@ func TestNoGhostInACrowd(t *testing.T) {
 
 // TestCrowdLosesItsLease: all who share a lease are told at once when it ends, and are never granted the lock.
 func TestCrowdLosesItsLease(t *testing.T) {
+	servertest.Long(t)
 	t.Parallel()
 	server := servertest.Etcd(t, servertest.EtcdOptions{Private: true})
 	b, holder, admin := open(t, server.URL), open(t, server.URL), direct(t, server.URL)
@@ -230,6 +233,7 @@ func TestCrowdLosesItsLease(t *testing.T) {
 // TestDeafToDeletes: a request that waited with others gives up, and the server does not delete its key, although it keeps the lease alive
 // that they share. The key goes after a TTL all the same, and the others are told to ask again.
 func TestDeafToDeletes(t *testing.T) {
+	servertest.Long(t)
 	t.Parallel()
 	server := servertest.Etcd(t, servertest.EtcdOptions{Private: true})
 	b := newOn(t, server, nil, intercept(func(ctx context.Context, req any, send func(context.Context) error) error {
@@ -266,6 +270,7 @@ func TestDeafToDeletes(t *testing.T) {
 
 // TestCloseWithACrowd leaves nothing behind of those who waited together.
 func TestCloseWithACrowd(t *testing.T) {
+	servertest.Long(t)
 	t.Parallel()
 	server := servertest.Etcd(t, servertest.EtcdOptions{Private: true})
 	b, holder := open(t, server.URL), open(t, server.URL)
@@ -286,6 +291,7 @@ func TestCloseWithACrowd(t *testing.T) {
 // TestLateRevocation: requests that had to be repeated share a lease, and the revocation of those that they had before comes late. It does
 // not end a lock that was granted meanwhile.
 func TestLateRevocation(t *testing.T) {
+	servertest.Long(t)
 	t.Parallel()
 	server := servertest.Etcd(t, servertest.EtcdOptions{Private: true})
 	var armed, late atomic.Bool

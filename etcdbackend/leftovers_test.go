@@ -47,6 +47,7 @@ func closeAll(t *testing.T, backends ...*etcdbackend.Backend) {
 
 // TestShortCtxs: requests whose ctx ends at any moment leave neither key nor lease, also if the program ends at once.
 func TestShortCtxs(t *testing.T) {
+	servertest.Long(t)
 	t.Parallel()
 	server := servertest.Etcd(t, servertest.EtcdOptions{Private: true})
 	client, err := locker.Open(t.Context(), server.URL, locker.WithTTL(time.Minute))
@@ -74,6 +75,7 @@ func TestShortCtxs(t *testing.T) {
 
 // TestCloseAfterBreak: what a Release leaves to the background is done although Close comes at once.
 func TestCloseAfterBreak(t *testing.T) {
+	servertest.Long(t)
 	t.Parallel()
 	server := servertest.Etcd(t, servertest.EtcdOptions{Private: true})
 	operator := open(t, server.URL)

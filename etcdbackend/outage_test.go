@@ -45,6 +45,7 @@ func waits(t *testing.T, b *etcdbackend.Backend, req locker.Request) <-chan erro
 
 // TestServerGone: calls whose ctx has no deadline end all the same, and say why.
 func TestServerGone(t *testing.T) {
+	servertest.Long(t)
 	t.Parallel()
 	server := servertest.Etcd(t, servertest.EtcdOptions{Private: true})
 	b := open(t, server.URL)
@@ -81,6 +82,7 @@ func TestServerGone(t *testing.T) {
 // TestShortOutage: a server that is back in time is waited for, also by those who have no lease yet, and by a user whose login the
 // server has forgotten meanwhile.
 func TestShortOutage(t *testing.T) {
+	servertest.Long(t)
 	t.Parallel()
 	server := servertest.Etcd(t, servertest.EtcdOptions{Private: true})
 	enableUsers(t, direct(t, server.URL))
@@ -151,6 +153,7 @@ func (s failing) SendMsg(m any) error {
 
 // TestMissedKeepalives: two keepalives of a waiter have failed. The next one does not wait for its usual time, when the lease would be over.
 func TestMissedKeepalives(t *testing.T) {
+	servertest.Long(t)
 	t.Parallel()
 	server := servertest.Etcd(t, servertest.EtcdOptions{Private: true})
 	admin := direct(t, server.URL)

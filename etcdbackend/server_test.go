@@ -94,6 +94,7 @@ func TestBadURLs(t *testing.T) {
 }
 
 func TestUnreachable(t *testing.T) {
+	servertest.Long(t)
 	t.Parallel()
 	silent, err := net.Listen("tcp", "127.0.0.1:0") // accepts, and never answers
 	if err != nil {
@@ -147,6 +148,7 @@ func TestHalfReachable(t *testing.T) {
 }
 
 func TestTLS(t *testing.T) {
+	servertest.Long(t)
 	t.Parallel()
 	server := servertest.Etcd(t, servertest.EtcdOptions{ClientCert: true})
 	cert, key := server.CertFiles()
@@ -180,6 +182,7 @@ func TestTLS(t *testing.T) {
 }
 
 func TestUsers(t *testing.T) {
+	servertest.Long(t)
 	t.Parallel()
 	server := servertest.Etcd(t, servertest.EtcdOptions{Private: true})
 	early := open(t, "etcd://me:s3cret@"+server.Addr) // the library finds out that no user is wanted

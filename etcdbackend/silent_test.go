@@ -17,6 +17,7 @@ import (
 // TestSilent: what the client library and gRPC have to say does not reach stderr. gRPC takes hold of stderr when a program
 // starts, so this looks at all that another one writes there.
 func TestSilent(t *testing.T) {
+	servertest.Long(t)
 	t.Parallel()
 	const child = "LOCKER_ETCDBACKEND_SILENT"
 	if os.Getenv(child) != "" {

@@ -18,6 +18,7 @@ import (
 // server has passed is served every 100 ms, so half of the handovers took longer than 50 ms. What else the machine does
 // shows in the writes, too. It is not parallel to other tests.
 func TestHandoverOnABusyServer(t *testing.T) {
+	servertest.Long(t)
 	server := servertest.Etcd(t, servertest.EtcdOptions{Private: true})
 	noise := direct(t, server.URL)
 	ctx, cancel := context.WithCancel(t.Context())
@@ -84,6 +85,7 @@ func TestHandoverOnABusyServer(t *testing.T) {
 
 // TestWaiterOnASlowLink: that an answer takes long does not mean that the waiter's lease has ended.
 func TestWaiterOnASlowLink(t *testing.T) {
+	servertest.Long(t)
 	t.Parallel()
 	server := servertest.Etcd(t, servertest.EtcdOptions{Private: true})
 	holder := open(t, server.URL)

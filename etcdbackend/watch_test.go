@@ -56,6 +56,7 @@ func (s *oldNews) RecvMsg(m any) error {
 // TestNewsOfAnEarlierKey: the member that a waiter listens to is behind, and tells of the end of an earlier key with the name of the one
 // before it. The waiter goes on listening.
 func TestNewsOfAnEarlierKey(t *testing.T) {
+	servertest.Long(t)
 	t.Parallel()
 	server := servertest.Etcd(t, servertest.EtcdOptions{Private: true})
 	var news *oldNews
@@ -93,6 +94,7 @@ func TestNewsOfAnEarlierKey(t *testing.T) {
 
 // TestWatchAfterTheLogin: the login with which the stream of watches was opened is over. Who waits from then on needs no more requests than before.
 func TestWatchAfterTheLogin(t *testing.T) {
+	servertest.Long(t)
 	t.Parallel()
 	server := servertest.Etcd(t, servertest.EtcdOptions{Private: true})
 	enableUsers(t, direct(t, server.URL))

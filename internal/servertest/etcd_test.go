@@ -51,6 +51,7 @@ func TestEtcdTLS(t *testing.T) {
 }
 
 func TestEtcdCluster(t *testing.T) {
+	Long(t)
 	t.Parallel()
 	c := EtcdThree(t)
 	first, err := c.Leader(t.Context())

@@ -1,5 +1,5 @@
-// Package conformance checks that a locker.Locker keeps its contract, also when the network fails, processes stop and
-// the server dies. A backend's test is one call:
+// Package conformance tests a [locker.Locker] against its contract under network faults, paused
+// processes and server failures. A backend's test is one call:
 //
 //	func TestConformance(t *testing.T) {
 //		conformance.Run(t, conformance.Harness{
@@ -10,9 +10,15 @@
 //		})
 //	}
 //
-// Each property is a row with a stable name, which is also the name of its subtest. A row that fails prints the clause
-// of the contract that was broken, the line that saw it, and what was seen. [Check] does the same without a test.
-// One that fails while somebody sets the machine's wall clock is run again: servers go by it, so that this looks like a lock that ends early.
+// Each check has a stable name. A failure shows the rule that was broken, its [Class] and a timeline.
+// The run ends with a [Summary] that says whether a safety violation was found and what was not
+// checked. Passing is evidence that a backend is correct, not proof.
+//
+// If a basic property fails, such as valid tokens, the suite reports only that and stops.
+//
+// A failed check runs again, at most twice, if the wall clock was set during it, or if the failure
+// is one of liveness and the machine stalled. The result shows every attempt. Set the environment
+// variable CI=true to relax the liveness limits on a busy machine.
 package conformance
 
 import (
@@ -34,14 +40,16 @@ type TestingT[T any] interface {
 }
 
 // Run runs each check as a subtest of t, such as TestConformance/exclusive. The type of t, normally
-// *testing.T, is a parameter so that programs that call Check do not link package testing.
+// *testing.T, is a parameter so that programs that call Check do not link package testing. Run logs
+// the summary, which go test shows on failure or with -v.
 func Run[T TestingT[T]](t T, h Harness) {
 	t.Helper()
 	checks.Run(t, h.internal())
 }
 
 // Check runs every check and calls report with each result, one at a time. The error names the
-// checks that failed, or says why the suite could not start.
+// checks that failed and ends with the summary, or says why the suite could not start. To summarize
+// a successful run, collect the results in a [Summary].
 func Check(ctx context.Context, h Harness, report func(Result)) error {
 	return checks.Check(ctx, h.internal(), func(r checks.Result) { report(newResult(r)) })
 }

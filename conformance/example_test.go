@@ -31,12 +31,33 @@ func ExampleRun() {
 
 // A program checks the server that it is going to use.
 func ExampleCheck() {
+	var summary conformance.Summary
 	err := conformance.Check(context.Background(), harness(), func(r conformance.Result) {
-		fmt.Println(r)
+		summary = append(summary, r)
 	})
 	if err != nil {
 		fmt.Println(err)
+		return
 	}
+	fmt.Println(summary)
+}
+
+func ExampleSummary() {
+	summary := conformance.Summary{
+		{Row: "exclusive", Outcome: conformance.Passed},
+		{Row: "handover", Outcome: conformance.Failed, Class: conformance.Liveness},
+		{Row: "late-extend", Outcome: conformance.Failed, Class: conformance.Exclusion},
+		{Row: "restart", Outcome: conformance.Skipped, Needs: "Server.Crash"},
+	}
+	fmt.Println(summary)
+	fmt.Println("unsafe:", summary.Unsafe())
+	// Output:
+	// SAFETY VIOLATION: two clients can hold the same lock.
+	//   exclusion: late-extend
+	//   liveness: handover
+	// Not checked:
+	//   restart (needs Harness.Server.Crash)
+	// unsafe: true
 }
 
 // Faults can be injected into a program's own tests, too.

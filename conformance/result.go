@@ -1,6 +1,7 @@
 package conformance
 
 import (
+	"slices"
 	"time"
 
 	"github.com/locker/locker/conformance/internal/checks"
@@ -19,6 +20,39 @@ const (
 // String returns the name of the outcome in lower case.
 func (o Outcome) String() string { return checks.Outcome(o).String() }
 
+// Class is the kind of guarantee that a failed check violated.
+type Class uint8
+
+// The classes, in increasing order of severity. Fencing and Exclusion are safety violations. They
+// are decided from tokens and recorded times, so a slow machine does not cause them.
+const (
+	Hygiene   = Class(checks.Hygiene)   // a wrong error or report, a leak, or a faulty harness
+	Liveness  = Class(checks.Liveness)  // something failed, was late or did not happen
+	Fencing   = Class(checks.Fencing)   // a token was invalid, changed or did not increase
+	Exclusion = Class(checks.Exclusion) // two clients can hold the same lock
+)
+
+// String returns the name of the class in lower case, or "" for the zero Class.
+func (c Class) String() string { return checks.Class(c).String() }
+
+// Summary holds the results of a run.
+type Summary []Result
+
+// Unsafe reports whether a check found a violation of exclusion or fencing.
+func (s Summary) Unsafe() bool {
+	return slices.ContainsFunc(s, func(r Result) bool { return checks.Class(r.Class).Safety() })
+}
+
+// String says whether a safety violation was found, lists the failed checks by class, and lists
+// what was not checked, with the reason or the Harness field that would enable it.
+func (s Summary) String() string {
+	results := make([]checks.Result, len(s))
+	for i, r := range s {
+		results[i] = r.internal()
+	}
+	return checks.Summarize(results)
+}
+
 // Result is the result of one check.
 type Result struct {
 	Row     string // the name of the check
@@ -27,6 +61,8 @@ type Result struct {
 	Outcome Outcome
 	Seen    string // what failed, why it was skipped, and what it logged
 	Took    time.Duration
+	Class   Class  // of the most severe failed assertion; zero unless the check failed
+	Needs   string // unset Harness fields that all or part of the check needs, separated by commas
 }
 
 // String formats the result as Run reports it.
@@ -35,13 +71,13 @@ func (r Result) String() string { return r.internal().String() }
 func newResult(r checks.Result) Result {
 	return Result{
 		Row: r.Name, Clause: r.Clause, Source: r.Source, Outcome: Outcome(r.Outcome),
-		Seen: r.Seen, Took: r.Took,
+		Seen: r.Seen, Took: r.Took, Class: Class(r.Class), Needs: r.Needs,
 	}
 }
 
 func (r Result) internal() checks.Result {
 	return checks.Result{
 		Name: r.Row, Clause: r.Clause, Source: r.Source, Outcome: checks.Outcome(r.Outcome),
-		Seen: r.Seen, Took: r.Took,
+		Seen: r.Seen, Took: r.Took, Class: checks.Class(r.Class), Needs: r.Needs,
 	}
 }

@@ -14,8 +14,8 @@ import (
 var operatorChecks = []check{
 	{
 		name: "inspect",
-		clause: "Inspect tells who holds a key, since when and for how long, and how many wait; and a Holding without Token " +
-			"for a key that nobody holds.",
+		clause: "Inspect reports a key's holder, grant time, remaining TTL and waiters. A free key " +
+			"has no token.",
 		run: inspects,
 	},
 	{
@@ -25,8 +25,8 @@ var operatorChecks = []check{
 	},
 	{
 		name: "break",
-		clause: "Break frees a key if the grant with that token still holds it, and answers ErrLost if not. The holder learns " +
-			"of it as of any eviction.",
+		clause: "Break revokes the lease with the given token, and its holder learns of the loss. For " +
+			"any other token it returns ErrLost.",
 		run: breaks,
 	},
 	{
@@ -41,7 +41,7 @@ var operatorChecks = []check{
 func can[T any](t *trial, l locker.Locker, name string) T {
 	found, ok := locker.As[T](l)
 	if !ok {
-		t.Skipf("the backend is no %s", name)
+		t.Skipf("the backend does not implement locker.%s", name)
 	}
 	return found
 }
@@ -62,26 +62,28 @@ func inspects(t *trial) {
 	inspect := func() locker.Holding {
 		h, err := inspector.Inspect(t.ctx, key)
 		if t.supported(err) != nil {
-			t.Fatalf(Hygiene, "inspect: %v", err)
+			t.Fatalf(Liveness, "inspect: %v", err)
 		}
 		return h
 	}
 	free := func(when string) {
 		if h := inspect(); h.Key != key || h.Token != 0 || h.ID != "" || h.Holder != "" || h.Remaining != 0 || h.Waiters > 0 {
-			t.Errorf(Hygiene, "%s Inspect tells %+v of a key that nobody holds or wants", when, h)
+			t.Errorf(Hygiene, "%s, Inspect returned %+v for a key with no holder and no waiters", when, h)
 		}
 	}
 	held := func(when string, lease locker.Lease, label string, waiters int) {
 		asked := time.Now()
 		h := inspect()
 		if h.Key != key || h.ID != lease.ID && h.ID != "" || h.Token != lease.Token || h.Holder != t.told(label) || h.Waiters != waiters && h.Waiters != -1 {
-			t.Errorf(Hygiene, "%s Inspect tells %+v of the grant %+v, for which %d wait", when, h, lease, waiters)
+			t.Errorf(Liveness, "%s, Inspect returned %+v, want the lease %+v and %d waiters",
+				when, h, lease, waiters)
 		}
 		if !t.plausible(h.Remaining, lease, asked) {
-			t.Errorf(Hygiene, "%s Inspect tells that %v remain of a TTL of %v that began %v ago", when, h.Remaining, lease.TTL, time.Since(lease.Start))
+			t.Errorf(Liveness, "%s, Inspect reported %v remaining of a TTL of %v that started %v ago",
+				when, h.Remaining, lease.TTL, time.Since(lease.Start))
 		}
 		if since := time.Since(h.Since); !h.Since.IsZero() && (since < -time.Minute || since > t.watchdog()+time.Minute) { // by the server's clock
-			t.Errorf(Hygiene, "%s Inspect tells that the key was granted %v ago", when, since)
+			t.Errorf(Hygiene, "%s, Inspect reported that the key was granted %v ago", when, since)
 		}
 	}
 
@@ -91,7 +93,7 @@ func inspects(t *trial) {
 	waiting := t.queueUp(observer, net, observer, key, 1)
 	held("while another waits", lease, "first", 1)
 	if extended, err := l.Extend(t.ctx, lease); err != nil {
-		t.Errorf(Hygiene, "extend: %v", err)
+		t.Errorf(Liveness, "extend: %v", err)
 	} else {
 		held("after an Extend", extended, "first", 1)
 	}
@@ -122,7 +124,7 @@ func lists(t *trial) {
 	seen := make(map[string]locker.Holding)
 	for h, err := range lister.List(t.ctx) {
 		if t.supported(err) != nil {
-			t.Fatalf(Hygiene, "list: %v", err)
+			t.Fatalf(Liveness, "list: %v", err)
 		}
 		seen[h.Key] = h
 	}
@@ -130,14 +132,14 @@ func lists(t *trial) {
 		h, ok := seen[lease.Key]
 		switch {
 		case i%2 == 1 && ok:
-			t.Errorf(Hygiene, "List tells of %q, which was released before: %+v", lease.Key, h)
+			t.Errorf(Hygiene, "List returned the released key %q: %+v", lease.Key, h)
 		case i%2 == 0 && (h.ID != lease.ID && h.ID != "" || h.Token != lease.Token || h.Holder != t.told(label(i))):
-			t.Errorf(Hygiene, "List tells %+v of the grant %+v of %q", h, lease, label(i))
+			t.Errorf(Hygiene, "List returned %+v, want the lease %+v with holder %q", h, lease, label(i))
 		}
 	}
 	for _, err := range lister.List(t.ctx) {
 		if err != nil {
-			t.Errorf(Hygiene, "list: %v", err)
+			t.Errorf(Liveness, "list: %v", err)
 		}
 		break // and nothing of it is left, as the end of each check checks
 	}
@@ -146,14 +148,14 @@ func lists(t *trial) {
 	errs := 0
 	for _, err := range lister.List(ended) {
 		if errs > 0 {
-			t.Errorf(Hygiene, "List goes on after an error")
+			t.Errorf(Hygiene, "List continued after an error")
 		}
 		if err != nil {
 			errs++
 		}
 	}
 	if errs == 0 {
-		t.Errorf(Hygiene, "List with a ctx that is done yields no error")
+		t.Errorf(Hygiene, "List with a canceled context yielded no error")
 	}
 }
 
@@ -167,14 +169,17 @@ func breaks(t *trial) {
 	key := t.key("")
 	for _, token := range []uint64{0, 1, maxToken} {
 		if err := breaking(key, token); !errors.Is(err, locker.ErrLost) {
-			t.Errorf(Hygiene, "breaking token %d of a key that nobody holds: got %v, want ErrLost", token, err)
+			t.Errorf(ifSucceeded(err, Hygiene), "Break of a free key with token %d returned %v, want ErrLost",
+				token, err)
 		}
 	}
 
 	lock := t.hold(client, key)
 	for _, wrong := range []uint64{0, lock.Token() - 1, lock.Token() + 1} {
 		if err := breaking(key, wrong); !errors.Is(err, locker.ErrLost) {
-			t.Errorf(Hygiene, "breaking token %d, which is not the holder's %d: got %v, want ErrLost", wrong, lock.Token(), err)
+			t.Errorf(ifSucceeded(err, Hygiene),
+				"Break with token %d while token %d holds the key returned %v, want ErrLost",
+				wrong, lock.Token(), err)
 		}
 	}
 	t.mustBeHeld(observer, key)
@@ -183,32 +188,34 @@ func breaks(t *trial) {
 	if !t.caps.ReportsLoss {
 		told = told.Add(t.TTL / 3) // at the next heartbeat
 	}
+	t.journal.revoke(key)
 	if err := breaking(key, lock.Token()); err != nil {
-		t.Fatalf(Hygiene, "breaking the holder's token: %v", err)
+		t.Fatalf(Liveness, "Break with the holder's token: %v", err)
 	}
 	if reason := t.endsBy(lock, told); reason != locker.ReasonTaken && reason != locker.ReasonDisconnected {
-		t.Errorf(Hygiene, "the holder of a lock that was broken was told %v", reason)
+		t.Errorf(Liveness, "the lock ended with reason %q after Break, want taken or disconnected", reason)
 	}
 	next := receive(t, granted, max(t.caps.Fallback+t.slack, t.freed()), "a waiter gets the key that was broken").lease
 	if next.Token <= lock.Token() {
-		t.Errorf(Hygiene, "token %d follows %d, which was broken", next.Token, lock.Token())
+		t.Errorf(Fencing, "token %d is not greater than the revoked token %d", next.Token, lock.Token())
 	}
 	if err := breaking(key, lock.Token()); !errors.Is(err, locker.ErrLost) {
-		t.Errorf(Hygiene, "breaking a token a second time: got %v, want ErrLost", err)
+		t.Errorf(ifSucceeded(err, Hygiene), "a second Break returned %v, want ErrLost", err)
 	}
 	t.undisturbed(observer, next)
 
 	// The same on the Locker, whose caller may not have been told yet.
 	l, _ := t.open()
 	lease := t.acquire(l, key, ttl(long))
+	t.journal.revoke(key)
 	if err := breaking(key, lease.Token); err != nil {
-		t.Fatalf(Hygiene, "breaking the holder's token: %v", err)
+		t.Fatalf(Liveness, "Break with the holder's token: %v", err)
 	}
 	if _, err := l.Extend(t.ctx, lease); !errors.Is(err, locker.ErrLost) {
-		t.Errorf(Hygiene, "Extend of a lease that was broken: got %v, want ErrLost", err)
+		t.Errorf(ifSucceeded(err, Exclusion), "Extend after Break returned %v, want ErrLost", err)
 	}
 	if err := l.Release(t.ctx, lease); !errors.Is(err, locker.ErrLost) {
-		t.Errorf(Hygiene, "Release of a lease that was broken: got %v, want ErrLost", err)
+		t.Errorf(ifSucceeded(err, Hygiene), "Release after Break returned %v, want ErrLost", err)
 	}
 	t.mustBeFree(observer, key)
 }
@@ -223,7 +230,7 @@ func lostIsCalledOnce(t *trial) {
 	released := t.acquire(l, t.key("released"), ttl(long), counted(0))
 	neighbour := t.acquire(l, t.key("neighbour"), ttl(long), counted(1))
 	if _, err := l.Acquire(t.ctx, t.request(neighbour.Key, noWait, counted(2))); !errors.Is(err, locker.ErrHeld) {
-		t.Errorf(Hygiene, "a key that is held: got %v, want ErrHeld", err)
+		t.Errorf(t.journal.classify(neighbour.Key), "Acquire of a held key returned %v, want ErrHeld", err)
 	}
 	expired := t.acquire(l, t.key("expired"), counted(3))
 	t.release(l, released)
@@ -231,25 +238,28 @@ func lostIsCalledOnce(t *trial) {
 		evicted := t.acquire(l, t.key("evicted"), ttl(long), counted(4))
 		t.expire(evicted)
 		if t.caps.ReportsLoss {
-			t.eventually(t.soon(), "the holder of a lock that was taken away is told", func() bool { return calls[4].Load() > 0 })
+			t.eventually(t.soon(), "Request.Lost is called for a revoked lease", func() bool { return calls[4].Load() > 0 })
 		}
 		for range 2 {
 			if _, err := l.Extend(t.ctx, evicted); !errors.Is(err, locker.ErrLost) {
-				t.Errorf(Hygiene, "Extend of a lease that was evicted: got %v, want ErrLost", err)
+				t.Errorf(ifSucceeded(err, Exclusion), "Extend of a revoked lease returned %v, want ErrLost",
+					err)
 			}
 		}
 		// The next holder of the key is lost on its own account.
 		t.release(observer, t.acquire(observer, evicted.Key, ttl(long)))
+	} else {
+		t.lacks("Expire")
 	}
 	t.pass(time.Until(expired.Start.Add(t.freed())))
 	t.undisturbed(l, neighbour)
-	for i, what := range []string{"was released", "was held all the time, and then released", "was refused", "has expired", "was evicted"} {
+	for i, what := range []string{"was released", "was held all the time, and then released", "was refused", "has expired", "was revoked"} {
 		most := int64(0)
 		if i > 2 {
 			most = 1
 		}
 		if n := calls[i].Load(); n > most {
-			t.Errorf(Hygiene, "Lost was called %d times for a request that %s, want %d at most", n, what, most)
+			t.Errorf(Hygiene, "Lost was called %d times for a request that %s, want at most %d", n, what, most)
 		}
 	}
 }

@@ -6,6 +6,8 @@ import (
 	"os"
 	"os/exec"
 	"time"
+
+	"github.com/locker/locker"
 )
 
 // child is a process that Serve runs in.
@@ -46,10 +48,13 @@ func (c *child) kill() {
 
 // acquire makes the process acquire a key, once, with a heartbeat.
 func (c *child) acquire(key string, ttl time.Duration) answer {
+	j := &c.t.journal
+	call := j.begin(j.newClient(), methodAcquire, key, "child")
 	a := c.do(command{Do: "acquire", Key: key, TTL: ttl})
 	if a.Error != "" {
-		c.t.Fatalf(Hygiene, "the child process acquires %q, which is free: %s", key, a.Error)
+		c.t.Fatalf(Liveness, "child process: acquiring the free key %q: %s", key, a.Error)
 	}
+	j.end(call, key, "child", locker.Lease{Token: a.Token, Start: a.Deadline.Add(-ttl), TTL: ttl}, nil)
 	return a
 }
 
@@ -69,7 +74,7 @@ func (c *child) send(cmd command) {
 // answer waits for the answer to the earliest command that has none.
 func (c *child) answer() (a answer) {
 	if err := c.answers.Decode(&a); err != nil {
-		c.t.Fatalf(Hygiene, "child process: no answer: %v", err)
+		c.t.Fatalf(Hygiene, "child process: no reply: %v", err)
 	}
 	return a
 }

@@ -18,3 +18,15 @@ func (c Class) String() string {
 		Hygiene: "hygiene", Liveness: "liveness", Fencing: "fencing", Exclusion: "exclusion",
 	}[c]
 }
+
+// Safety reports whether c is Exclusion or Fencing.
+func (c Class) Safety() bool { return c == Exclusion || c == Fencing }
+
+// ifSucceeded classifies a call that should have been refused. Success has the given class. Any
+// other result, such as a timeout, endangers nobody and may be due to a slow machine.
+func ifSucceeded(err error, class Class) Class {
+	if err == nil {
+		return class
+	}
+	return Liveness
+}

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"sync/atomic"
 	"time"
 
 	"github.com/locker/locker"
@@ -14,80 +15,81 @@ import (
 var cleanupChecks = []check{
 	{
 		name: "wait-bound",
-		clause: "A wait that ends with ctx returns soon, matches ctx's error, and ErrHeld if it had learned that " +
-			"the key was held.",
+		clause: "When its context ends, a waiting Acquire promptly returns the context's error, which " +
+			"also matches ErrHeld if the server reported that the key was held.",
 		run: waitBound,
 	},
 	{
 		name:   "wait-bound-race",
-		clause: "Whatever an Acquire whose ctx ends returns, nothing of it stays at the server.",
+		clause: "An Acquire whose timeout races with the grant leaves nothing on the server.",
 		alone:  true,
 		run:    waitBoundRace,
 	},
 	{
 		name:   "cancel-waiting",
-		clause: "A waiter that is cancelled leaves the queue, and disturbs neither those before nor those behind it.",
+		clause: "A canceled waiter leaves the queue without affecting other waiters.",
 		run:    cancelWaiting,
 	},
 	{
 		name:   "cancelled-before",
-		clause: "A call whose ctx is already done sends nothing.",
+		clause: "A call whose context has already ended sends nothing.",
 		run:    cancelledBefore,
 	},
 	{
-		name:   "release-twice",
-		clause: "A second Release does not touch a successor. That of a Lock answers like the first.",
-		run:    releaseTwice,
+		name: "release-twice",
+		clause: "A second Release does not affect the next holder. Lock.Release repeats its first " +
+			"result.",
+		run: releaseTwice,
 	},
 	{
 		name:   "release-on-dead-ctx",
-		clause: "A lock is released also when the work's ctx was cancelled.",
+		clause: "A lock is released even if the work's context was canceled.",
 		run:    releaseOnDeadCtx,
 	},
 	{
 		name: "held-is-known",
-		clause: "ErrHeld says that the key was held: no request gets it over a dead link, nor because an earlier one of the same " +
-			"Locker was not answered.",
+		clause: "Acquire returns ErrHeld only if the key was held, never because a request got no " +
+			"reply.",
 		run: heldIsKnown,
 	},
 	{
-		name: "ambiguous-acquire",
-		clause: "A grant whose answer was lost is withdrawn: the key is free as soon as the server can be reached " +
-			"again.",
-		run: ambiguousAcquire,
+		name:   "ambiguous-acquire",
+		clause: "A grant whose reply was lost is withdrawn as soon as the server is reachable.",
+		run:    ambiguousAcquire,
 	},
 	{
 		name: "ambiguous-release",
-		clause: "A lost answer is not a lost lock: a repeated Release answers nil, no loss is reported, and no " +
-			"compensation runs.",
+		clause: "If the reply to Release is lost, a repeated Release returns nil, no loss is " +
+			"reported, and no compensation runs.",
 		run: ambiguousRelease,
 	},
 	{
 		name: "acquire-is-idempotent",
-		clause: "Acquire is idempotent by ID: a request that is made again MUST NOT be granted twice, and one that was " +
-			"released or withdrawn MUST neither be granted nor queued.",
+		clause: "Acquire is idempotent by ID. A repeated request is not granted twice, and a released " +
+			"or withdrawn request is neither granted nor queued.",
 		run: acquireIsIdempotent,
 	},
 	{
 		name:   "extend-is-idempotent",
-		clause: "An Extend that is delivered twice is answered twice alike, and never touches a successor.",
+		clause: "A repeated Extend has the same result and never affects the next holder.",
 		run:    extendIsIdempotent,
 	},
 	{
 		name:   "release-is-idempotent",
-		clause: "A repeated Release answers nil like the first, and never touches a successor.",
+		clause: "A repeated Release returns nil and never affects the next holder.",
 		run:    releaseIsIdempotent,
 	},
 	{
 		name: "release-lost-in-blip",
-		clause: "A Release that got no answer does not keep the lock beyond its TTL, also while neighbours are " +
-			"renewed.",
+		clause: "A lock whose Release got no reply still expires, even while the client renews other " +
+			"locks.",
 		run: releaseLostInBlip,
 	},
 	{
 		name: "close",
-		clause: "Close ends waits with ErrClosed and held locks with ReasonClosed, answers nil the second time, and " +
-			"returns in a few seconds also when the server does not answer, or the program is reading a List.",
+		clause: "Close ends waits with ErrClosed and locks with ReasonClosed, and can be called " +
+			"twice. It returns within seconds, even if the server is unreachable or a List is in " +
+			"progress.",
 		run: closing,
 	},
 }
@@ -117,7 +119,7 @@ func waitBound(t *trial) {
 				t.Errorf(Hygiene, "%s: a wait of %v returned after %v", what, patience, took[try])
 			}
 			if !errors.Is(err, context.DeadlineExceeded) {
-				t.Errorf(Hygiene, "%s: got %v, want DeadlineExceeded", what, err)
+				t.Errorf(t.journal.classify(req.Key), "%s: got %v, want DeadlineExceeded", what, err)
 			}
 			if after.Replies > before.Replies && after.Dials == before.Dials { // a greeting says nothing of the lock
 				answered++
@@ -126,17 +128,18 @@ func waitBound(t *trial) {
 				}
 			}
 			if err := waiter.Release(t.ctx, locker.Lease{Key: req.Key, ID: req.ID}); err != nil {
-				t.Errorf(Hygiene, "withdrawing the request: %v", err)
+				t.Errorf(Liveness, "withdrawing the request: %v", err)
 			}
 			t.mustBeHeld(observer, req.Key)
 			t.release(holder, lease)
 			t.withdrawn(observer, req.Key)
 		}
 		if limit := patience + t.soon(); slices.Min(took) > limit {
-			t.Errorf(Hygiene, "%s: waits of %v took %v; the limit is %v", what, patience, took, limit)
+			t.Errorf(Liveness, "%s: waits of %v took %v; the limit is %v", what, patience, took, limit)
 		}
 		if unaware > answered/2 {
-			t.Errorf(Hygiene, "%s: %d of %d waits do not match ErrHeld, although the server had answered, and the key was held", what, unaware, answered)
+			t.Errorf(Liveness, "%s: %d of %d timeouts do not match ErrHeld, although the server had replied",
+				what, unaware, answered)
 		}
 	}
 
@@ -155,36 +158,51 @@ func waitBound(t *trial) {
 	})
 }
 
+// waitBoundRace needs both grants and timeouts. It lengthens the timeouts until some calls succeed.
 func waitBoundRace(t *trial) {
-	const clients, each, hot = 8, 250, 2
+	var grants, timeouts int64
+	for scale := 1; grants == 0 && scale <= 64; scale *= 4 {
+		granted, timedOut := t.raceTimeouts(256/scale, time.Duration(scale)*6*time.Millisecond)
+		grants, timeouts = grants+granted, timeouts+timedOut
+	}
+	if grants == 0 || timeouts == 0 {
+		t.Skipf("not exercised: %d grants and %d timeouts, want some of each", grants, timeouts)
+	}
+	t.Logf("%d grants and %d timeouts", grants, timeouts)
+}
+
+// raceTimeouts has several clients call Acquire each times, with timeouts up to longest.
+func (t *trial) raceTimeouts(each int, longest time.Duration) (grants, timeouts int64) {
+	const clients, hot = 8, 2
 	observer, _ := t.open()
-	granted := make([]int, clients)
+	var granted atomic.Int64
 	t.parallel(clients, func(i int) {
 		client, _ := t.client(locker.WithTTL(long))
 		for n := range each {
-			patience := 100*time.Microsecond + time.Duration(n)*5900*time.Microsecond/(each-1)
+			patience := 100*time.Microsecond + time.Duration(n)*longest/time.Duration(each)
 			ctx, cancel := t.timeout(patience)
 			lock, err := client.Acquire(ctx, t.key(fmt.Sprint((i+n)%hot)))
 			cancel()
 			switch {
 			case err == nil:
-				granted[i]++
+				granted.Add(1)
 				t.pass(time.Millisecond)
 				if err := lock.Release(t.ctx); err != nil {
-					t.Errorf(Hygiene, "release: %v", err)
+					t.Errorf(Liveness, "release: %v", err)
 				}
 			case !errors.Is(err, context.DeadlineExceeded):
-				t.Errorf(Hygiene, "an Acquire with a ctx of %v got %v, want DeadlineExceeded or a lock", patience, err)
+				t.Errorf(Liveness, "Acquire with a timeout of %v returned %v, want DeadlineExceeded or a lock",
+					patience, err)
 			}
 		}
 		if err := client.Close(); err != nil { // waits for its clean-ups
-			t.Errorf(Hygiene, "close: %v", err)
+			t.Errorf(Liveness, "close: %v", err)
 		}
 	})
 	for i := range hot {
 		t.withdrawn(observer, t.key(fmt.Sprint(i)))
 	}
-	t.Logf("locks granted to each client, of %d requests: %v", each, granted)
+	return granted.Load(), int64(clients*each) - granted.Load()
 }
 
 func cancelWaiting(t *trial) {
@@ -217,7 +235,7 @@ func (t *trial) cancelSecond(key string) (took time.Duration) {
 				err = lock.Release(t.ctx)
 			}
 			if err != nil && i != 1 {
-				t.Errorf(Hygiene, "waiter %d, beside the cancelled one, got %v", i, err)
+				t.Errorf(Liveness, "waiter %d was not canceled but returned %v", i, err)
 			}
 		})
 		t.waiting(observer, key, i+1, before)
@@ -227,11 +245,11 @@ func (t *trial) cancelSecond(key string) (took time.Duration) {
 	cancels[1]()
 	o := receive(t, outcomes, t.TTL+t.slack, "a cancelled Acquire returns")
 	if took = time.Since(began); o.waiter != 1 || !errors.Is(o.err, context.Canceled) {
-		t.Fatalf(Hygiene, "waiter 1 was cancelled, and waiter %d got %v", o.waiter, o.err)
+		t.Fatalf(Liveness, "waiter 1 was canceled, but waiter %d returned %v", o.waiter, o.err)
 	}
 	t.waiting(observer, key, 2)
 	if len(outcomes) > 0 {
-		t.Fatalf(Hygiene, "waiter 1 was cancelled, and waiter %d returned too", (<-outcomes).waiter)
+		t.Fatalf(Liveness, "waiter 1 was canceled, but waiter %d returned too", (<-outcomes).waiter)
 	}
 
 	t.release(holder, held)
@@ -239,7 +257,7 @@ func (t *trial) cancelSecond(key string) (took time.Duration) {
 	for _, next := range []int{0, 2} {
 		o := receive(t, outcomes, handover, fmt.Sprintf("waiter %d gets the lock, after waiter 1 was cancelled", next))
 		if t.caps.Fair && o.waiter != next {
-			t.Errorf(Hygiene, "waiter %d got the lock when it was the turn of waiter %d", o.waiter, next)
+			t.Errorf(Liveness, "waiter %d acquired the lock before waiter %d", o.waiter, next)
 		}
 	}
 	t.withdrawn(observer, key)
@@ -257,11 +275,11 @@ func cancelledBefore(t *trial) {
 	late, stop := context.WithDeadline(t.ctx, time.Now().Add(-time.Second))
 	defer stop()
 	calls := map[string]func(ctx context.Context) error{
-		"Acquire":        func(ctx context.Context) error { _, err := l.Acquire(ctx, t.request(key, noWait)); return err },
-		"a waiting one":  func(ctx context.Context) error { _, err := l.Acquire(ctx, t.request(lease.Key)); return err },
-		"Extend":         func(ctx context.Context) error { _, err := l.Extend(ctx, lease); return err },
-		"Release":        func(ctx context.Context) error { return l.Release(ctx, lease) },
-		"Client.Acquire": func(ctx context.Context) error { _, err := client.Acquire(ctx, key); return err },
+		"Acquire":         func(ctx context.Context) error { _, err := l.Acquire(ctx, t.request(key, noWait)); return err },
+		"waiting Acquire": func(ctx context.Context) error { _, err := l.Acquire(ctx, t.request(lease.Key)); return err },
+		"Extend":          func(ctx context.Context) error { _, err := l.Extend(ctx, lease); return err },
+		"Release":         func(ctx context.Context) error { return l.Release(ctx, lease) },
+		"Client.Acquire":  func(ctx context.Context) error { _, err := client.Acquire(ctx, key); return err },
 		"Client.Do": func(ctx context.Context) error {
 			return client.Do(ctx, key, func(context.Context, *locker.Lock) error { return errors.New("the work ran") })
 		},
@@ -271,7 +289,7 @@ func cancelledBefore(t *trial) {
 	for name, call := range calls {
 		for _, ctx := range []context.Context{cancelled, late} {
 			if err := call(ctx); !errors.Is(err, ctx.Err()) {
-				t.Errorf(Hygiene, "%s with a ctx that is done got %v, want %v", name, err, ctx.Err())
+				t.Errorf(Hygiene, "%s with a finished context returned %v, want %v", name, err, ctx.Err())
 			}
 			// What an idle Locker sends of its own accord may come between, but not every time.
 			const tries = 3
@@ -284,12 +302,12 @@ func cancelledBefore(t *trial) {
 				}
 			}
 			if sent == tries {
-				t.Errorf(Hygiene, "%s with a ctx that is done sends something", name)
+				t.Errorf(Hygiene, "%s with a finished context sent a request", name)
 			}
 		}
 	}
 	if n := named(); n > 0 {
-		t.Errorf(Hygiene, "%d requests named a key for which no ctx was alive", n)
+		t.Errorf(Hygiene, "calls with a finished context sent %d requests for the key", n)
 	}
 	t.mustBeHeld(observer, lease.Key)
 	t.release(l, lease)
@@ -300,11 +318,11 @@ func releaseTwice(t *trial) {
 	observer, _ := t.open()
 	twice := func(key string, release func() error, want error) {
 		if err := release(); err != nil {
-			t.Errorf(Hygiene, "the first Release: %v", err)
+			t.Errorf(Liveness, "the first Release: %v", err)
 		}
 		again := func() {
 			if err := release(); err != nil && !errors.Is(err, want) {
-				t.Errorf(Hygiene, "the second Release got %v, want nil or %v", err, want)
+				t.Errorf(Liveness, "the second Release got %v, want nil or %v", err, want)
 			}
 		}
 		again()
@@ -320,7 +338,7 @@ func releaseTwice(t *trial) {
 	client := t.clientOf(l, locker.WithTTL(long))
 	lock, err := client.Acquire(t.ctx, t.key("client"))
 	if err != nil {
-		t.Fatalf(Hygiene, "acquire: %v", err)
+		t.Fatalf(Liveness, "acquire: %v", err)
 	}
 	twice(lock.Key(), func() error { return lock.Release(t.ctx) }, nil)
 }
@@ -333,7 +351,7 @@ func releaseOnDeadCtx(t *trial) {
 
 	lock, err := client.Acquire(ctx, t.key("release"))
 	if err != nil {
-		t.Fatalf(Hygiene, "acquire: %v", err)
+		t.Fatalf(Liveness, "acquire: %v", err)
 	}
 	err = client.Do(ctx, t.key("do"), func(ctx context.Context, _ *locker.Lock) error {
 		cancel()
@@ -341,12 +359,12 @@ func releaseOnDeadCtx(t *trial) {
 		return ctx.Err()
 	})
 	if !errors.Is(err, context.Canceled) || errors.Is(err, locker.ErrLost) {
-		t.Errorf(Hygiene, "Do got %v: the work was cancelled and said so, and nothing was lost", err)
+		t.Errorf(Hygiene, "Do returned %v for canceled work, want Canceled and not ErrLost", err)
 	}
 	t.mustBeFree(observer, t.key("do"))
 
 	if err := lock.Release(ctx); err != nil {
-		t.Errorf(Hygiene, "Release with a ctx that was cancelled: %v", err)
+		t.Errorf(Liveness, "Release with a canceled context: %v", err)
 	}
 	t.mustBeFree(observer, lock.Key())
 }
@@ -363,7 +381,7 @@ func closing(t *trial) {
 		}
 		for range waits {
 			if err := receive(t, wait, t.TTL+t.slack, "Close ends a wait"); !errors.Is(err, locker.ErrClosed) {
-				t.Errorf(Hygiene, "the wait got %v, want ErrClosed", err)
+				t.Errorf(Hygiene, "a waiting Acquire returned %v after Close, want ErrClosed", err)
 			}
 		}
 	}
@@ -389,7 +407,7 @@ func closing(t *trial) {
 		}
 	}
 	if caps := l.Capabilities(); caps != t.caps {
-		t.Errorf(Hygiene, "Capabilities after Close are %+v, and were %+v", caps, t.caps)
+		t.Errorf(Hygiene, "Capabilities changed on Close: got %+v, want %+v", caps, t.caps)
 	}
 	// The wait that was ended has been granted nothing, and is a dead waiter at worst.
 	t.release(holder, busy)
@@ -399,7 +417,7 @@ func closing(t *trial) {
 	client, net := t.client(locker.WithTTL(long))
 	lock, err := client.Acquire(t.ctx, t.key("held by a client"))
 	if err != nil {
-		t.Fatalf(Hygiene, "acquire: %v", err)
+		t.Fatalf(Liveness, "acquire: %v", err)
 	}
 	busy = t.acquire(holder, t.key("wanted by a client"), ttl(long))
 	before = t.beforeWait(observer, busy.Key, client.Locker(), net)
@@ -435,15 +453,16 @@ func (t *trial) closeOnDeadLink(holder locker.Locker) {
 	extended, acquired, closed := make(chan error, 1), make(chan error, 1), make(chan error, 1)
 	t.spawn(func() { _, err := l.Extend(t.ctx, lease); extended <- err })
 	t.spawn(func() { _, err := l.Acquire(t.ctx, t.request(busy.Key)); acquired <- err })
-	t.eventually(t.soon(), "a request is on its way", func() bool { return net.Stats().Requests > before.requests })
+	t.eventually(t.soon(), "a request is sent", func() bool { return net.Stats().Requests > before.requests })
 
 	t.spawn(func() { closed <- l.Close() })
-	_ = receive(t, closed, closesWithin+t.slack, "Close returns while requests hang on a dead link")
-	if err := receive(t, extended, t.soon(), "an Extend on a dead link ends with Close"); err == nil || errors.Is(err, locker.ErrLost) {
-		t.Errorf(Hygiene, "an Extend on a dead link got %v from Close, want an unknown outcome", err)
+	_ = receive(t, closed, closesWithin+t.slack, "Close returns while requests hang in a partition")
+	if err := receive(t, extended, t.soon(), "an Extend during a partition ends with Close"); err == nil || errors.Is(err, locker.ErrLost) {
+		t.Errorf(Hygiene, "Close during a partition made Extend return %v, want an error other than ErrLost",
+			err)
 	}
-	if err := receive(t, acquired, t.soon(), "an Acquire on a dead link ends with Close"); !errors.Is(err, locker.ErrClosed) {
-		t.Errorf(Hygiene, "an Acquire on a dead link got %v from Close, want ErrClosed", err)
+	if err := receive(t, acquired, t.soon(), "an Acquire during a partition ends with Close"); !errors.Is(err, locker.ErrClosed) {
+		t.Errorf(Liveness, "Close during a partition made Acquire return %v, want ErrClosed", err)
 	}
 	net.Heal()
 	t.release(holder, busy)

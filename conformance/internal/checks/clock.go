@@ -9,58 +9,73 @@ import (
 	"github.com/locker/locker"
 )
 
-// Many servers go by the wall clock. Somebody may set it while the suite runs, as a virtual machine's host does that has paused it: then
-// locks end early or late, and tokens may fall, which the contract allows as an eviction. A check that fails meanwhile says nothing.
-
-// maxTries is how often a check is run until the clock stays as it is.
+// maxTries limits how often a check runs when the machine disturbs it.
 const maxTries = 3
 
-// run runs one check, and again if it fails while the machine's wall clock is set. Nothing is hidden: the result tells of each such run.
+// run runs one check. It repeats a failed check only if it has measured a disturbance that explains
+// the failure, and the result then includes every attempt.
 func (s *suite) run(ctx context.Context, r check) Result {
 	var before string
 	for try := 1; ; try++ {
-		set := s.watchClock()
+		stop := s.watchMachine()
 		result := s.once(ctx, r)
-		by := set()
-		disturbed := by > 0 && result.Outcome == Failed
-		if disturbed {
-			result.Seen += fmt.Sprintf("the machine's wall clock was set by %v meanwhile, which may be the cause\n", by)
-		}
-		result.Seen = before + result.Seen
-		if !disturbed || try == maxTries || ctx.Err() != nil {
+		excuse := s.excuse(result, stop())
+		result.Seen = before + result.Seen + excuse
+		if excuse == "" || try == maxTries || ctx.Err() != nil {
 			return result
 		}
-		before = result.Seen
+		before = result.Seen + "running the check again\n"
 	}
 }
 
-// watchClock looks at the wall clock until the function is called that it returns, which tells by how much the clock was set, or 0.
-func (s *suite) watchClock() (set func() time.Duration) {
-	const every = 50 * time.Millisecond
-	stop, answer := make(chan struct{}), make(chan time.Duration)
+// disturbance is what happened to the machine during a check.
+type disturbance struct {
+	clockSet time.Duration // the sum of the wall clock's steps
+	stall    time.Duration // the longest delay of a timer
+}
+
+// excuse describes the disturbance if it could have caused a failure. Many servers use the wall
+// clock, so setting it can expire locks early and make tokens go backwards. A stall explains only
+// lateness, never a safety violation.
+func (s *suite) excuse(r Result, d disturbance) string {
+	const suffix = " during the check, which may be the cause\n"
+	switch {
+	case r.Outcome == Failed && d.clockSet > 0:
+		return fmt.Sprint("the machine's wall clock was set by ", d.clockSet, suffix)
+	case r.timing && d.stall > min(s.slack/2, s.TTL/10):
+		return fmt.Sprint("the machine stalled for ", d.stall.Round(time.Millisecond), suffix)
+	}
+	return ""
+}
+
+// watchMachine measures disturbances until stop is called.
+func (s *suite) watchMachine() (stop func() disturbance) {
+	const every = 25 * time.Millisecond
+	done, result := make(chan struct{}), make(chan disturbance)
 	last, at := s.ahead(), time.Now()
 	go func() {
-		var sum time.Duration
+		var d disturbance
 		ticks := time.NewTicker(every)
 		defer ticks.Stop()
 		for ended := false; !ended; {
 			select {
 			case <-ticks.C:
-			case <-stop:
+			case <-done:
 				ended = true
 			}
-			// Clocks that are only corrected run evenly, within the margin of a lease.
+			// A gradual correction stays within the safety margin of a lease.
 			now, drift := s.ahead(), time.Since(at)/100+time.Millisecond
 			if by := now - last; by.Abs() > drift {
-				sum += by.Abs()
+				d.clockSet += by.Abs()
 			}
+			d.stall = max(d.stall, s.late(at.Add(every)))
 			last, at = now, time.Now()
 		}
-		answer <- sum
+		result <- d
 	}()
-	return func() time.Duration {
-		close(stop)
-		return <-answer
+	return func() disturbance {
+		close(done)
+		return <-result
 	}
 }
 

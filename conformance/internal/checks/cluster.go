@@ -12,47 +12,46 @@ import (
 var clusterChecks = []check{
 	{
 		name: "member-down",
-		clause: "A cluster that loses one of its members, who does not lead, keeps its locks: they are renewed and " +
-			"excluded, and others are granted and released.",
+		clause: "While one follower is down, locks stay exclusive and can be acquired, renewed and " +
+			"released.",
 		needs: needCluster,
 		hurts: true,
 		run:   memberDown,
 	},
 	{
 		name:   "member-paused",
-		clause: "A member that accepts everything and answers nothing costs no lock, and no more than a moment of a call.",
+		clause: "While one follower hangs, no lock is lost and calls are delayed only briefly.",
 		needs:  needCluster,
 		hurts:  true,
 		run:    memberPaused,
 	},
 	{
 		name:   "leader-moved",
-		clause: "When another member takes over in good order, locks stay held and tokens go on growing.",
+		clause: "After a graceful leadership transfer, locks stay held and tokens keep increasing.",
 		needs:  needCluster | needLeader | needMoveLeader,
 		hurts:  true,
 		run:    leaderMoved,
 	},
 	{
 		name: "leader-crash",
-		clause: "When the leader is killed, a lock with more trust left than an election takes stays held, and one that " +
-			"nobody renews is told lost before another can be granted it: at the latest by twice its TTL and an election.",
+		clause: "If the leader is killed, a lock whose lease outlasts the election stays held. An " +
+			"unrenewed lock is reported lost, then freed within two TTLs plus the election.",
 		needs: needCluster | needLeader,
 		hurts: true,
 		run:   leaderCrash,
 	},
 	{
 		name: "leader-paused",
-		clause: "A leader that stops and goes on after another has taken over extends nothing that its successor " +
-			"gives away: the work is told before another can be granted the lock; where EarlyFree says failover, by the " +
-			"next heartbeat.",
+		clause: "If a paused leader resumes after being replaced, a lock is reported lost before " +
+			"another client can acquire it, or by the next renewal with EarlyFreeFailover.",
 		needs: needCluster | needLeader,
 		hurts: true,
 		run:   leaderPaused,
 	},
 	{
 		name: "majority-down",
-		clause: "With no majority nothing is granted and nothing extended: the work is told by the deadline, and " +
-			"another is granted the lock only after that, when the members are back.",
+		clause: "Without a majority, nothing is granted or extended, and locks are reported lost by " +
+			"their deadline.",
 		needs: needCluster | needMajority,
 		hurts: true,
 		run:   majorityDown,
@@ -148,23 +147,23 @@ func (t *trial) staysInService(lock *watched, spy *spy, client *locker.Client, o
 		began := time.Now()
 		other, err := client.Acquire(t.ctx, t.key("other"))
 		if err != nil {
-			t.Fatalf(Hygiene, "acquire of a free key with most members up: %v", err)
+			t.Fatalf(Liveness, "acquiring a free key while a majority is up: %v", err)
 		}
 		if err := other.Release(t.ctx); err != nil {
-			t.Fatalf(Hygiene, "release with most members up: %v", err)
+			t.Fatalf(Liveness, "releasing while a majority is up: %v", err)
 		}
 		if took := time.Since(began); took > t.TTL+10*t.slack {
-			t.Errorf(Hygiene, "a lock was taken and given up in %v, with most members up", took)
+			t.Errorf(Liveness, "Acquire and Release took %v while a majority was up", took)
 		}
 		if err := lock.Err(); err != nil {
-			t.Fatalf(Hygiene, "lost although most members are up: %v", err)
+			t.Fatalf(Liveness, "the lock was lost while a majority was up: %v", err)
 		}
 	}
 	if lock.Token() != token {
-		t.Errorf(Hygiene, "the token was %d and is %d", token, lock.Token())
+		t.Errorf(Fencing, "the token changed from %d to %d", token, lock.Token())
 	}
 	if renewals = spy.renewals.Load() - renewals; renewals < 3 {
-		t.Errorf(Hygiene, "%d renewals in two TTLs, want 3 at least", renewals)
+		t.Errorf(Liveness, "%d renewals in two TTLs, want at least 3", renewals)
 	}
 }
 
@@ -179,7 +178,7 @@ func memberDown(t *trial) {
 		m.start(i)
 	}
 	if err := lock.Release(t.ctx); err != nil {
-		t.Errorf(Hygiene, "release of a lock that was held all the time: %v", err)
+		t.Errorf(Liveness, "releasing a held lock: %v", err)
 	}
 }
 
@@ -194,7 +193,7 @@ func memberPaused(t *trial) {
 		m.resume(i)
 	}
 	if err := lock.Release(t.ctx); err != nil {
-		t.Errorf(Hygiene, "release of a lock that was held all the time: %v", err)
+		t.Errorf(Liveness, "releasing a held lock: %v", err)
 	}
 }
 
@@ -209,18 +208,19 @@ func leaderMoved(t *trial) {
 		before := m.leader()
 		t.outside("MoveLeader", t.Cluster.MoveLeader)
 		if after := m.leader(); after == before {
-			t.Fatalf(Hygiene, "the harness's MoveLeader has not moved the leader: it is member %d still", after)
+			t.Fatalf(Hygiene, "member %d is still the leader after Cluster.MoveLeader", after)
 		}
 		t.staysInService(lock, spy, client, observer)
 		next := t.acquire(observer, other)
 		if next.Token <= last {
-			t.Errorf(Hygiene, "token %d follows %d, after the leader was moved", next.Token, last)
+			t.Errorf(Fencing, "token %d is not greater than token %d after a leadership transfer",
+				next.Token, last)
 		}
 		last = next.Token
 		t.release(observer, next)
 	}
 	if err := lock.Release(t.ctx); err != nil {
-		t.Errorf(Hygiene, "release of a lock that was held all the time: %v", err)
+		t.Errorf(Liveness, "releasing a held lock: %v", err)
 	}
 }
 
@@ -241,13 +241,14 @@ func leaderCrash(t *trial) {
 	next, granted := t.takeOverAnyway(observer, abandoned, killed.Add(t.freedByNext()))
 	t.knew(abandoned, granted)
 	if next.Token <= abandoned.Token() {
-		t.Errorf(Hygiene, "token %d follows %d, after the leader was killed", next.Token, abandoned.Token())
+		t.Errorf(Fencing, "token %d is not greater than token %d after the leader was killed",
+			next.Token, abandoned.Token())
 	}
 	t.eventually(time.Until(killed.Add(long)), "the lock is renewed under another leader", func() bool { return spy.renewals.Load() > renewals })
 	t.mustBeHeld(observer, held.Key())
 	m.start(leader)
 	if err := held.Release(t.ctx); err != nil {
-		t.Errorf(Hygiene, "release of a lock that was held all the time: %v", err)
+		t.Errorf(Liveness, "releasing a held lock: %v", err)
 	}
 }
 
@@ -294,7 +295,8 @@ func (t *trial) evictedByFailover(observer locker.Locker, locks []*watched) {
 			}
 			evicted[i] = true
 			if next.Token <= lock.Token() {
-				t.Errorf(Hygiene, "token %d follows %d, which was evicted by a failover", next.Token, lock.Token())
+				t.Errorf(Fencing, "token %d is not greater than token %d after a failover",
+					next.Token, lock.Token())
 			}
 			t.endsBy(lock, time.Now().Add(t.TTL/3+2*t.soon()))
 			t.release(observer, next)
@@ -307,7 +309,7 @@ func (t *trial) evictedByFailover(observer locker.Locker, locks []*watched) {
 			n++
 		}
 	}
-	t.Logf("%d of %d locks were evicted by a leader that stopped and went on", n, len(locks))
+	t.Logf("%d of %d locks were revoked when the leader was paused and resumed", n, len(locks))
 }
 
 func majorityDown(t *trial) {
@@ -324,18 +326,19 @@ func majorityDown(t *trial) {
 	for lock.Err() == nil {
 		ctx, cancel := t.timeout(t.TTL / 10)
 		if lease, err := observer.Acquire(ctx, t.request(lock.Key(), noWait)); err == nil {
-			t.Fatalf(Hygiene, "granted token %d by a minority, %v before the deadline of the holder", lease.Token, time.Until(lock.Deadline()))
+			t.Fatalf(Exclusion, "a minority granted token %d, %v before the holder's deadline",
+				lease.Token, time.Until(lock.Deadline()))
 		}
 		cancel()
 		t.pass(t.TTL / 50)
 	}
 	if reason := t.endsAtDeadline(lock); reason != locker.ReasonExpired {
-		t.Errorf(Hygiene, "the holder was told %v, want %v", reason, locker.ReasonExpired)
+		t.Errorf(Liveness, "the lock ended with reason %q, want %q", reason, locker.ReasonExpired)
 	}
 	ctx, cancel := t.timeout(t.TTL / 4)
 	defer cancel()
 	if lease, err := observer.Acquire(ctx, t.request(t.key("free"), noWait)); err == nil {
-		t.Errorf(Hygiene, "a minority has granted token %d of a free key", lease.Token)
+		t.Errorf(Exclusion, "a minority granted a free key with token %d", lease.Token)
 	}
 
 	// Members may serve only together. The check waits for those who are not needed any more, too: its end would end their start.
@@ -349,7 +352,7 @@ func majorityDown(t *trial) {
 	next, granted := t.takeOverAnyway(observer, lock, time.Now().Add(t.freedByNext()))
 	t.knew(lock, granted)
 	if next.Token <= lock.Token() {
-		t.Errorf(Hygiene, "token %d follows %d, which was lost", next.Token, lock.Token())
+		t.Errorf(Fencing, "token %d is not greater than the lost token %d", next.Token, lock.Token())
 	}
 }
 
@@ -367,7 +370,8 @@ func (t *trial) takeOverAnyway(observer locker.Locker, lock *watched, then time.
 			return lease, granted
 		}
 		if asked.After(then) {
-			t.Fatalf(Hygiene, "%q is not granted to another %v after the limit: %v", lock.Key(), asked.Sub(then), err)
+			t.Fatalf(Liveness, "%q still cannot be acquired %v after it should have expired: %v",
+				lock.Key(), asked.Sub(then), err)
 		}
 		if !errors.Is(err, locker.ErrHeld) {
 			ctx, cancel := t.timeout(t.TTL)

@@ -10,9 +10,8 @@ import (
 var isolatedChecks = []check{
 	{
 		name: "leader-isolated",
-		clause: "A leader that is cut off from the other members, while clients still reach it, extends nothing that its " +
-			"successor gives away: the work is told before another can be granted the lock, and who has trust left for " +
-			"an election goes on with the successor.",
+		clause: "A leader partitioned from its followers does not extend a lock that the new leader " +
+			"can grant. A lock whose lease outlasts the election stays held.",
 		needs: needCluster | needLeader | needIsolate,
 		hurts: true,
 		run:   leaderIsolated,
@@ -28,7 +27,7 @@ func (t *trial) isolate(member int) (rejoin func()) {
 			ctx, cancel := context.WithTimeout(context.WithoutCancel(t.ctx), 100*t.slack)
 			defer cancel()
 			if err := t.Cluster.Rejoin(ctx, member); err != nil {
-				t.Errorf(Hygiene, "the harness cannot undo Isolate of member %d: %v", member, err)
+				t.Errorf(Hygiene, "Cluster.Rejoin of member %d: %v", member, err)
 			}
 		}
 	})
@@ -69,16 +68,17 @@ func leaderIsolated(t *trial) {
 		next, granted := t.takeOverAnyway(observer, locks[i], isolated.Add(alone+t.freedByNext()))
 		t.knew(locks[i], granted)
 		if next.Token <= locks[i].Token() {
-			t.Errorf(Hygiene, "token %d follows %d, after the leader was cut off", next.Token, locks[i].Token())
+			t.Errorf(Fencing, "token %d is not greater than token %d after the leader was isolated",
+				next.Token, locks[i].Token())
 		}
 	})
 	if next := m.leader(); next == leader {
-		t.Fatalf(Hygiene, "the harness's Isolate has not cut off the leader: it leads still")
+		t.Fatalf(Hygiene, "the leader did not change after Cluster.Isolate")
 	}
 	t.eventually(time.Until(isolated.Add(long)), "a lock is renewed under another leader", func() bool { return spy.renewals.Load() > renewals })
 	rejoin()
 	t.mustBeHeld(observer, held.Key())
 	if err := held.Release(t.ctx); err != nil {
-		t.Errorf(Hygiene, "release of a lock that was held all the time: %v", err)
+		t.Errorf(Liveness, "releasing a held lock: %v", err)
 	}
 }

@@ -11,8 +11,8 @@ import (
 
 var workChecks = []check{{
 	name: "compensation",
-	clause: "When the lock was lost Do answers ErrLost, also if the work succeeded, and the compensation has run " +
-		"once, after the work; it never runs otherwise.",
+	clause: "If the lock is lost, Do runs the compensation once, after the work, and returns " +
+		"ErrLost even if the work succeeded. Otherwise the compensation does not run.",
 	run: compensation,
 }}
 
@@ -93,30 +93,33 @@ func (t *trial) compensates(client *locker.Client, d deed) {
 			t.Errorf(Hygiene, "%s: compensated while the work was running", d.name)
 		}
 		if _, bounded := ctx.Deadline(); !bounded || ctx.Err() != nil {
-			t.Errorf(Hygiene, "%s: the ctx of the compensation says %v and has a deadline: %v", d.name, ctx.Err(), bounded)
+			t.Errorf(Hygiene,
+				"%s: the compensation needs a live context with a deadline; error: %v, deadline: %v",
+				d.name, ctx.Err(), bounded)
 		}
 		return d.undo
 	}))
 
 	if working.Load() {
-		t.Errorf(Hygiene, "%s: Do returned before the work", d.name)
+		t.Errorf(Hygiene, "%s: Do returned before the work finished", d.name)
 	}
 	for _, want := range d.matches {
 		if !errors.Is(err, want) {
-			t.Errorf(Hygiene, "%s: Do returned %v, want an error that matches %v", d.name, err, want)
+			t.Errorf(Liveness, "%s: Do returned %v, want an error that matches %v", d.name, err, want)
 		}
 	}
 	if errors.Is(err, locker.ErrLost) != d.lost || !d.lost && d.matches == nil && err != nil {
-		t.Errorf(Hygiene, "%s: Do returned %v; the lock was lost: %v", d.name, err, d.lost)
+		t.Errorf(Liveness, "%s: Do returned %v; should match ErrLost: %v", d.name, err, d.lost)
 	}
 	switch {
 	case !d.lost && len(undone) > 0:
-		t.Errorf(Hygiene, "%s: compensated although nothing was lost", d.name)
+		t.Errorf(Liveness, "%s: compensated although nothing was lost", d.name)
 	case d.lost && len(undone) != 1:
-		t.Errorf(Hygiene, "%s: compensated %d times, want once", d.name, len(undone))
+		t.Errorf(Liveness, "%s: compensated %d times, want once", d.name, len(undone))
 	case d.lost:
 		if lost := undone[0]; lost.Key != key || lost.Token != token.Load() || lost.Reason != locker.ReasonExpired {
-			t.Errorf(Hygiene, "%s: compensated for %v, want %q with token %d, expired", d.name, lost, key, token.Load())
+			t.Errorf(Hygiene, "%s: compensated for %v, want %q with token %d, expired",
+				d.name, lost, key, token.Load())
 		}
 	}
 }
@@ -127,14 +130,14 @@ func (t *trial) panics(client *locker.Client, observer locker.Locker) {
 	key := t.key("panic")
 	defer func() {
 		if p := recover(); p != scream {
-			t.Errorf(Hygiene, "the panic of the work came out of Do as %v", p)
+			t.Errorf(Liveness, "Do panicked with %v, want the work's panic value", p)
 		}
 		t.freeWithin(observer, key, time.Now(), t.soon())
 	}()
 	err := client.Do(t.ctx, key, func(context.Context, *locker.Lock) error { panic(scream) },
 		locker.WithCompensation(func(context.Context, *locker.LostError) error {
-			t.Errorf(Hygiene, "compensated for a panic, although nothing was lost")
+			t.Errorf(Liveness, "compensated for a panic, although nothing was lost")
 			return nil
 		}))
-	t.Errorf(Hygiene, "Do returned %v after a panic of the work", err)
+	t.Errorf(Liveness, "Do returned %v, want the work's panic", err)
 }

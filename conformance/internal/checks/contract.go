@@ -16,7 +16,7 @@ import (
 var contractChecks = []check{
 	{
 		name:   "exclusive",
-		clause: "Of two requests for a key one is granted, and the other is told ErrHeld until the first is released.",
+		clause: "While one client holds a key, other clients get ErrHeld.",
 		run:    exclusive,
 	},
 	{
@@ -26,7 +26,7 @@ var contractChecks = []check{
 	},
 	{
 		name:   "one-release-frees",
-		clause: "Release answers nil when the server has freed the lock, however often it was held before.",
+		clause: "One successful Release frees the lock, however often it was acquired before.",
 		run:    oneReleaseFrees,
 	},
 	{
@@ -38,13 +38,13 @@ var contractChecks = []check{
 	},
 	{
 		name:   "acquire-ctx-is-not-the-hold",
-		clause: "ctx bounds the call, not the hold: a ctx that ends does not end the lease that the call returned.",
+		clause: "A lease outlives the context that was passed to Acquire.",
 		run:    acquireCtxIsNotTheHold,
 	},
 	{
 		name: "ttl-per-call",
-		clause: "A lease has the TTL of its own request. A backend may grant a longer one and says so; never a " +
-			"shorter one.",
+		clause: "Each lease has the TTL of its own request. A backend may round it up, but never " +
+			"down.",
 		run: ttlPerCall,
 	},
 	{
@@ -55,14 +55,14 @@ var contractChecks = []check{
 	},
 	{
 		name: "shared-timer",
-		clause: "A lease ends on its own TTL although a heartbeat for another lock keeps a shared session alive. It is not called lost before the server " +
-			"has let it go.",
+		clause: "A lease expires even if renewals of another lock keep a shared session alive. Extend " +
+			"does not return ErrLost until the server has freed the lock.",
 		long: true,
 		run:  sharedTimer,
 	},
 	{
 		name:   "neighbours-survive",
-		clause: "A ctx that ends in the middle of a call does not end a connection that other leases live on.",
+		clause: "Canceling a call does not close a connection that other leases depend on.",
 		run:    neighboursSurvive,
 	},
 }
@@ -75,7 +75,8 @@ func exclusive(t *trial) {
 	other, _ := t.open()
 	key := t.key("")
 	if caps := holder.Capabilities(); caps != t.caps || caps.Backend == "" {
-		t.Errorf(Hygiene, "Capabilities are %+v, and were %+v before: they name the backend and do not change", caps, t.caps)
+		t.Errorf(Hygiene, "Capabilities must name the backend and never change: got %+v, earlier %+v",
+			caps, t.caps)
 	}
 	// One holder after the other, each with a label of its own; the last has none again.
 	longest := "é, \"quoted\"\nand long: "
@@ -86,15 +87,17 @@ func exclusive(t *trial) {
 		asked := time.Now()
 		_, err := other.Acquire(t.ctx, t.request(key, noWait, labelled("the one who asks")))
 		if !errors.Is(err, locker.ErrHeld) {
-			t.Fatalf(Hygiene, "the second request got %v, want ErrHeld", err)
+			t.Fatalf(t.journal.classify(key), "Acquire of a held key returned %v, want ErrHeld", err)
 		}
 		held, ok := errors.AsType[*locker.HeldError](err)
 		switch {
 		case t.caps.Labels && label != "" && !ok, ok && held.Holder != t.told(label):
-			t.Errorf(Hygiene, "the second request got %q: the holder's label is %q, and Capabilities.Labels is %t", err, label, t.caps.Labels)
+			t.Errorf(Hygiene, "Acquire returned %q, but the holder's label is %q and Capabilities.Labels is %t",
+				err, label, t.caps.Labels)
 		}
 		if ok && (held.Key != key || !t.plausible(held.Remaining, lease, asked)) {
-			t.Errorf(Hygiene, "the second request got %#v: the key is %q and its TTL of %v began %v ago", held, key, lease.TTL, time.Since(lease.Start))
+			t.Errorf(Liveness, "Acquire returned %#v, but the key is %q and its TTL of %v started %v ago",
+				held, key, lease.TTL, time.Since(lease.Start))
 		}
 		t.release(holder, lease)
 		t.mustBeFree(other, key)
@@ -129,10 +132,12 @@ func exclusiveSameClient(t *trial) {
 		req := t.request(key, append(change, ttl(long))...)
 		second, err := l.Acquire(ctx, req)
 		if !errors.Is(err, locker.ErrHeld) && (ctx.Err() == nil || !errors.Is(err, ctx.Err())) {
-			t.Errorf(Hygiene, "the second request got token %d and %v, want ErrHeld", second.Token, err)
+			t.Errorf(t.journal.classify(key),
+				"Acquire of a held key returned token %d and error %v, want ErrHeld",
+				second.Token, err)
 		}
 		if err := l.Release(t.ctx, locker.Lease{Key: key, ID: req.ID}); err != nil {
-			t.Errorf(Hygiene, "cleaning up after the second request: %v", err)
+			t.Errorf(Liveness, "cleaning up after the second request: %v", err)
 		}
 		t.mustBeHeld(observer, key)
 	}
@@ -162,7 +167,9 @@ func exclusiveSameClient(t *trial) {
 		both.Wait()
 		winner := slices.Index(errs[:], nil)
 		if winner < 0 || !errors.Is(errs[1-winner], locker.ErrHeld) {
-			t.Fatalf(Hygiene, "two requests at once got %v and %v, want one grant and one ErrHeld", errs[0], errs[1])
+			t.Fatalf(t.journal.classify(key),
+				"two concurrent Acquires returned %v and %v, want one lease and one ErrHeld",
+				errs[0], errs[1])
 		}
 		t.release(l, leases[1-winner])
 		t.mustBeHeld(observer, key)
@@ -183,7 +190,7 @@ func exclusiveSameClient(t *trial) {
 		var waiting sync.WaitGroup
 		waiting.Go(func() {
 			if _, err := l.Acquire(ctx, req); !errors.Is(err, context.Canceled) {
-				t.Errorf(Hygiene, "who waited until the ctx was cancelled got %v", err)
+				t.Errorf(t.journal.classify(key), "a canceled Acquire returned %v, want Canceled", err)
 			}
 		})
 		t.pass(way)
@@ -219,7 +226,7 @@ func acquireCtxIsNotTheHold(t *trial) {
 	for i, ctx := range []context.Context{timed, cancelled} {
 		lock, err := client.Acquire(ctx, t.key(fmt.Sprint(i)))
 		if err != nil {
-			t.Fatalf(Hygiene, "acquire: %v", err)
+			t.Fatalf(Liveness, "acquire: %v", err)
 		}
 		locks = append(locks, lock)
 	}
@@ -228,14 +235,15 @@ func acquireCtxIsNotTheHold(t *trial) {
 		for _, lock := range locks {
 			t.mustBeHeld(observer, lock.Key())
 			if err := lock.Err(); err != nil {
-				t.Fatalf(Hygiene, "the lock ended %v after its Acquire, whose ctx ended after %v at most: %v", time.Since(began), wait, err)
+				t.Fatalf(Liveness, "the lock ended %v after Acquire, whose context ended within %v: %v",
+					time.Since(began), wait, err)
 			}
 		}
 		t.pass(t.TTL / 10)
 	}
 	for _, lock := range locks {
 		if err := lock.Release(t.ctx); err != nil {
-			t.Errorf(Hygiene, "release: %v", err)
+			t.Errorf(Liveness, "release: %v", err)
 		}
 	}
 }
@@ -245,7 +253,7 @@ func ttlPerCall(t *trial) {
 	l, _ := t.open()
 	for _, d := range []time.Duration{0, -time.Second, locker.MaxTTL + 1} {
 		if _, err := l.Acquire(t.ctx, t.request(t.key("bad"), noWait, ttl(d))); err == nil || errors.Is(err, locker.ErrHeld) {
-			t.Errorf(Hygiene, "a TTL of %v: got %v, want an error that refuses it", d, err)
+			t.Errorf(Hygiene, "Acquire with a TTL of %v returned %v, want a validation error", d, err)
 		}
 	}
 	longest, err := l.Acquire(t.ctx, t.request(t.key("longest"), ttl(locker.MaxTTL)))
@@ -261,7 +269,8 @@ func ttlPerCall(t *trial) {
 		d := raised[i]
 		lease := t.acquire(l, t.key(fmt.Sprint("raised ", i)), ttl(d), noExtend)
 		if want := max(d, t.caps.MinTTL); lease.TTL < want || lease.TTL >= want+step || lease.TTL%step != 0 {
-			t.Errorf(Hygiene, "requested %v, granted %v: the least is %v, and the step is %v", d, lease.TTL, t.caps.MinTTL, t.caps.Granularity)
+			t.Errorf(Hygiene, "requested a TTL of %v and got %v, but MinTTL is %v and Granularity is %v",
+				d, lease.TTL, t.caps.MinTTL, t.caps.Granularity)
 		}
 		t.expires(observer, lease)
 	})
@@ -274,7 +283,9 @@ func ttlPerCall(t *trial) {
 		t.release(l, t.acquire(l, key, ttl(first), noExtend))
 		lease := t.acquire(l, key, ttl(second), noExtend)
 		if holding := t.inspect(observer, key); holding.Remaining > lease.TTL || lease.TTL < second {
-			t.Errorf(Hygiene, "requested %v after %v: granted %v, of which the server has %v left", second, first, lease.TTL, holding.Remaining)
+			t.Errorf(Hygiene,
+				"requested a TTL of %v after one of %v and got %v, but the server reports %v remaining",
+				second, first, lease.TTL, holding.Remaining)
 		}
 		t.expires(observer, lease)
 	})
@@ -290,9 +301,12 @@ func holderDies(t *trial) {
 	deadline := child.acquire(key, t.TTL).Deadline
 	t.mustBeHeld(observer, key)
 	child.kill()
+	t.journal.fault(0, "the holder's process is killed")
 	lease, granted := t.freeWithin(observer, key, time.Now(), t.freed())
 	if t.caps.EarlyFree&locker.EarlyFreeDisconnect == 0 && granted.Before(deadline) {
-		t.Errorf(Hygiene, "the key of the dead process was free %v before the process would have stopped trusting it", deadline.Sub(granted))
+		t.Errorf(Exclusion,
+			"the key of a killed process was granted %v before its deadline, without EarlyFreeDisconnect",
+			deadline.Sub(granted))
 	}
 	t.release(observer, lease)
 }
@@ -313,7 +327,7 @@ func sharedTimer(t *trial) {
 				t.pass(ttls[1] / 4)
 				fresh, err := l.Extend(t.ctx, neighbour)
 				if err != nil {
-					t.Fatalf(Hygiene, "%s: %v", neighbour.Key, err)
+					t.Fatalf(Liveness, "extending %q: %v", neighbour.Key, err)
 				}
 				neighbour = fresh
 			}
@@ -336,7 +350,7 @@ func lostIsCertain(t *trial) {
 	first, second := t.acquire(l, t.key("cut off, extended first")), t.acquire(l, t.key("cut off, extended last"))
 	t.pass(t.TTL / 2)
 	if _, err := l.Extend(t.ctx, second); err != nil {
-		t.Fatalf(Hygiene, "%s: %v", second.Key, err)
+		t.Fatalf(Liveness, "extending %q: %v", second.Key, err)
 	}
 	net.Cut()
 	defer net.Heal()
@@ -347,7 +361,7 @@ func lostIsCertain(t *trial) {
 		return // the client does not know
 	}
 	if _, err := observer.Acquire(t.ctx, t.request(first.Key, noWait)); errors.Is(err, locker.ErrHeld) {
-		t.Errorf(Hygiene, "Extend says that the lock is lost, and others are told that it is held")
+		t.Errorf(Liveness, "Extend returned ErrLost while the server still held the lock")
 	}
 }
 
@@ -367,7 +381,9 @@ func neighboursSurvive(t *trial) {
 		err := call(ctx)
 		undone := err == nil && what == "Release" // the Acquire had not come so far that there was anything to undo
 		if !undone && !errors.Is(err, context.DeadlineExceeded) {
-			t.Errorf(Hygiene, "%s with a ctx of %v on a link of %v got %v, want DeadlineExceeded", what, delay/2, 2*delay, err)
+			t.Errorf(Liveness,
+				"%s with a timeout of %v and a round trip of %v returned %v, want DeadlineExceeded",
+				what, delay/2, 2*delay, err)
 		}
 	}
 	t.parallel(5, func(i int) {
@@ -381,7 +397,7 @@ func neighboursSurvive(t *trial) {
 	t.parallel(len(neighbours), func(i int) {
 		t.mustBeHeld(observer, neighbours[i].Key)
 		if _, err := l.Extend(t.ctx, neighbours[i]); err != nil {
-			t.Errorf(Hygiene, "extending a lock that was held all the time: %v", err)
+			t.Errorf(Liveness, "extending a held lock: %v", err)
 		}
 		t.release(l, neighbours[i])
 	})

@@ -11,20 +11,20 @@ import (
 var deadWaiterChecks = []check{
 	{
 		name: "waiter-loses-session",
-		clause: "A waiter whose place at the server is gone MUST return an error or queue again; it MUST NOT be " +
-			"granted the lock by the dead place.",
+		clause: "A waiter that loses its queue position returns an error or queues again. The lost " +
+			"position never grants it the lock.",
 		needs: needEndWait,
 		run:   waiterLosesSession,
 	},
 	{
 		name:   "dead-waiter",
-		clause: "A waiter that has vanished delays those behind it by Fallback or one TTL at most.",
+		clause: "A dead waiter delays the next by at most Capabilities.Fallback or one TTL.",
 		run:    deadWaiter,
 	},
 	{
 		name: "dead-waiters",
-		clause: "Several waiters that have vanished delay those behind them by Fallback each at most, and by one " +
-			"Fallback if they vanished together.",
+		clause: "Dead waiters delay the next by at most Capabilities.Fallback each, or in total if " +
+			"they died together.",
 		run: deadWaiters,
 	},
 }
@@ -67,14 +67,14 @@ func waiterLosesSession(t *trial) {
 	defer timer.Stop()
 	select {
 	case err := <-b.failed:
-		t.Logf("a waiter without a session was told: %v", err)
+		t.Logf("the waiter that lost its session returned: %v", err)
 	case lease := <-b.granted:
 		// It must have queued again then, and hold the lock like anybody else.
 		t.mustBeHeld(observer, key)
 		t.mustBeHeld(a, key)
 		t.release(b, lease)
 	case <-timer.C:
-		t.Fatalf(Hygiene, "a waiter without a session waits still, %v after the release", t.freed())
+		t.Fatalf(Liveness, "the waiter that lost its session is still waiting %v after the release", t.freed())
 	}
 }
 

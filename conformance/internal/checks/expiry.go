@@ -14,44 +14,43 @@ import (
 var expiryChecks = []check{
 	{
 		name: "no-heartbeat",
-		clause: "Without a heartbeat the work is told when its TTL, counted from the sending of the request, is " +
-			"over; others get the key not before that, and soon after.",
+		clause: "Without renewal, the lock's context is canceled within one TTL of the request. Other " +
+			"clients can acquire the key soon after that, but not before.",
 		run: noHeartbeat,
 	},
 	{
 		name:   "heartbeat-holds",
-		clause: "Under a heartbeat a lock is held for many times its TTL, with the same token.",
+		clause: "A renewed lock stays held for many TTLs and keeps its token.",
 		long:   true,
 		run:    heartbeatHolds,
 	},
 	{
 		name: "blip",
-		clause: "An outage that is shorter than the trust left costs nothing: the lock stays held and exclusive, " +
-			"and is renewed soon after.",
+		clause: "A lock survives an outage that ends before its deadline, and is renewed soon " +
+			"afterwards.",
 		run: blip,
 	},
 	{
-		name: "no-resurrection",
-		clause: "Extend MUST NOT take back a lease that the server has freed, even if nobody else took the key " +
-			"meanwhile.",
-		run: noResurrection,
+		name:   "no-resurrection",
+		clause: "Extend does not restore an expired lease, even if the key is free.",
+		run:    noResurrection,
 	},
 	{
 		name: "conservative-deadline",
-		clause: "Start is read before the sending, so that a lease is not trusted longer than the server keeps " +
-			"it, however long the answer was on its way.",
+		clause: "Lease.Start is read before the request is sent, so a slow reply cannot make a lease " +
+			"outlast the server's lock.",
 		long: true,
 		run:  conservativeDeadline,
 	},
 	{
 		name:   "early-warning",
-		clause: "WithWarning is called once per lapse, before the loss.",
+		clause: "The WithWarning callback runs once per outage, before the lock is lost.",
 		run:    earlyWarning,
 	},
 	{
 		name: "max-hold",
-		clause: "After WithMaxHold the lock is lost with that reason, is not renewed any more, and ends at the " +
-			"server with its TTL.",
+		clause: "After the WithMaxHold limit, the lock is lost with ReasonMaxHold and is left to " +
+			"expire.",
 		run: maxHold,
 	},
 }
@@ -66,16 +65,16 @@ func noHeartbeat(t *trial) {
 		net.Cut()                               // so that the server frees the lock, and not a clean-up
 		next, granted := t.takeOver(observer, lock, sent.Add(t.freed()))
 		if late := t.expired(lock, granted); late > t.slack {
-			t.Errorf(Hygiene, "told %v after the deadline, want %v at most", late, t.slack)
+			t.Errorf(Liveness, "the context was canceled %v after the deadline, want at most %v", late, t.slack)
 		}
 		if early := early(locker.Lease{Start: before, TTL: t.TTL}, granted); early > 0 {
-			t.Errorf(Hygiene, "granted to another %v before the TTL was over", early)
+			t.Errorf(Exclusion, "another client acquired the key %v before the TTL ended", early)
 		}
 		if early := before.Add(t.TTL - t.margin() - t.slack).Sub(lock.at); early > 0 {
-			t.Errorf(Hygiene, "told %v too early", early)
+			t.Errorf(Liveness, "the context was canceled %v too early", early)
 		}
 		if late := lock.Deadline().Sub(sent.Add(t.TTL + t.caps.Granularity - t.margin())); late > 0 {
-			t.Errorf(Hygiene, "trusted %v too long", late)
+			t.Errorf(Hygiene, "the lock's deadline is %v later than its TTL allows", late)
 		}
 		t.release(observer, next)
 		net.Heal()
@@ -83,7 +82,7 @@ func noHeartbeat(t *trial) {
 		return nil
 	})
 	if lost := t.loss(err); lost.Reason != locker.ReasonExpired || !errors.Is(err, locker.ErrLost) {
-		t.Errorf(Hygiene, "Do returned %v, want an ErrLost with the reason %v", err, locker.ReasonExpired)
+		t.Errorf(Liveness, "Do returned %v, want an ErrLost with the reason %v", err, locker.ReasonExpired)
 	}
 }
 
@@ -91,13 +90,13 @@ func heartbeatHolds(t *trial) {
 	// A machine that stands still for nearly as long as the TTL warns, too.
 	before := max(t.TTL/6-t.slack, t.TTL/50)
 	client, spy, _ := t.spied(locker.WithWarning(before, func(*locker.Lock) {
-		t.Errorf(Hygiene, "WithWarning was called although nothing went wrong")
+		t.Errorf(Liveness, "the WithWarning callback ran on a healthy network")
 	}))
 	observer, _ := t.open()
 	lock := t.hold(client, t.key(""))
 	t.staysHeld(lock, spy, observer)
 	if err := lock.Release(t.ctx); err != nil {
-		t.Errorf(Hygiene, "release of a lock that was held all the time: %v", err)
+		t.Errorf(Liveness, "releasing a held lock: %v", err)
 	}
 }
 
@@ -107,14 +106,14 @@ func (t *trial) staysHeld(lock *watched, spy *spy, observer locker.Locker) {
 	for end := time.Now().Add(6 * t.TTL); time.Now().Before(end); t.pass(t.TTL / 10) {
 		t.mustBeHeld(observer, lock.Key())
 		if err := lock.Err(); err != nil {
-			t.Fatalf(Hygiene, "lost although nothing went wrong: %v", err)
+			t.Fatalf(Liveness, "the lock was lost on a healthy network: %v", err)
 		}
 	}
 	if lock.Token() != token {
-		t.Errorf(Hygiene, "the token was %d and is %d now", token, lock.Token())
+		t.Errorf(Fencing, "the token changed from %d to %d", token, lock.Token())
 	}
 	if renewals = spy.renewals.Load() - renewals; renewals < 12 {
-		t.Errorf(Hygiene, "%d renewals in six TTLs, want 12 at least", renewals)
+		t.Errorf(Liveness, "%d renewals in six TTLs, want at least 12", renewals)
 	}
 }
 
@@ -138,14 +137,14 @@ func blip(t *trial) {
 		}
 		renewals := spy.renewals.Load()
 		net.Heal()
-		t.eventually(t.TTL/3+t.slack, "the lock is renewed after a blip", func() bool { return spy.renewals.Load() > renewals })
+		t.eventually(t.TTL/3+t.slack, "the lock is renewed after a short outage", func() bool { return spy.renewals.Load() > renewals })
 		t.pass(t.TTL / 2)
 		t.mustBeHeld(observer, lock.Key())
 		if lock.Token() != token {
-			t.Errorf(Hygiene, "the token was %d and is %d after a blip", token, lock.Token())
+			t.Errorf(Fencing, "the token changed from %d to %d during a short outage", token, lock.Token())
 		}
 		if err := lock.Release(t.ctx); err != nil {
-			t.Errorf(Hygiene, "release after a blip: %v", err)
+			t.Errorf(Liveness, "Release after a short outage: %v", err)
 		}
 	})
 }
@@ -161,11 +160,19 @@ func noResurrection(t *trial) {
 			leases[i] = t.acquire(a, t.key(strconv.Itoa(i)), noExtend)
 		}
 	})
+	superseded := t.acquire(a, t.key("superseded"))
 	t.pass(t.freed())
+	// Only another grant proves that the server has expired a lease, and is not merely late.
+	next, _ := t.freeWithin(observer, superseded.Key, time.Now(), t.soon())
+	t.release(observer, next)
+	if _, err := a.Extend(t.ctx, superseded); !errors.Is(err, locker.ErrLost) {
+		t.Errorf(ifSucceeded(err, Exclusion), "Extend returned %v after another client had held %q, want ErrLost",
+			err, superseded.Key)
+	}
 	t.parallel(len(leases), func(i int) {
 		for range 2 {
 			if _, err := a.Extend(t.ctx, leases[i]); !errors.Is(err, locker.ErrLost) {
-				t.Errorf(Hygiene, "Extend of a lease that has expired: got %v, want ErrLost", err)
+				t.Errorf(Liveness, "Extend of an expired lease returned %v, want ErrLost", err)
 			}
 			t.mustBeFree(observer, leases[i].Key)
 		}
@@ -185,7 +192,7 @@ func conservativeDeadline(t *trial) {
 		lock = t.hold(client, t.key(strconv.Itoa(i)+"/renewed"))
 		t.pass(t.TTL + rand.N(t.TTL/3))
 		if err := lock.Err(); err != nil {
-			t.Errorf(Hygiene, "a round trip of a fifth of the TTL must renew a lock, which was lost: %v", err)
+			t.Errorf(Liveness, "the lock was lost with a round trip of only a fifth of the TTL: %v", err)
 		}
 		net.Cut()
 		_, granted = t.takeOver(observer, lock, time.Now().Add(t.freed()))
@@ -198,25 +205,25 @@ func earlyWarning(t *trial) {
 	client, spy, net := t.spied(locker.WithWarning(t.TTL/2, func(l *locker.Lock) {
 		warnings.Add(1)
 		if err := l.Err(); err != nil {
-			t.Errorf(Hygiene, "warned after the loss: %v", err)
+			t.Errorf(Liveness, "the warning came after the loss: %v", err)
 		}
 	}))
 	lock := t.hold(client, t.key(""))
 	t.pass(t.TTL)
 	if n := warnings.Load(); n != 0 {
-		t.Errorf(Hygiene, "%d warnings before the first lapse", n)
+		t.Errorf(Liveness, "%d warnings before the first outage, want 0", n)
 	}
 
 	net.Cut()
-	t.eventually(t.TTL/2+t.slack, "the work is warned of the first lapse", func() bool { return warnings.Load() > 0 })
+	t.eventually(t.TTL/2+t.slack, "the first outage causes a warning", func() bool { return warnings.Load() > 0 })
 	renewals := spy.renewals.Load()
 	net.Heal()
-	t.eventually(t.TTL/3+t.slack, "the lock is renewed after the first lapse", func() bool { return spy.renewals.Load() > renewals })
+	t.eventually(t.TTL/3+t.slack, "the lock is renewed after the first outage", func() bool { return spy.renewals.Load() > renewals })
 
 	net.Cut()
 	t.endsBy(lock, time.Now().Add(t.TTL+t.caps.Granularity+t.slack))
 	if n := warnings.Load(); n != 2 {
-		t.Errorf(Hygiene, "%d warnings in two lapses", n)
+		t.Errorf(Liveness, "%d warnings in two outages, want 2", n)
 	}
 }
 
@@ -229,16 +236,16 @@ func maxHold(t *trial) {
 	lock := t.hold(client, t.key(""), locker.WithMaxHold(limit))
 	sent := time.Now()
 	if reason := t.endsBy(lock, sent.Add(limit+t.slack)); reason != locker.ReasonMaxHold {
-		t.Errorf(Hygiene, "the holder was told %v, want %v", reason, locker.ReasonMaxHold)
+		t.Errorf(Liveness, "the lock ended with reason %q, want %q", reason, locker.ReasonMaxHold)
 	}
 	if lock.at.Before(before.Add(limit - t.slack)) {
-		t.Errorf(Hygiene, "told %v after the acquire, want %v", lock.at.Sub(before), limit)
+		t.Errorf(Liveness, "the context was canceled %v after Acquire, want %v", lock.at.Sub(before), limit)
 	}
 	tries := spy.tries.Load()
 	_, granted := t.takeOver(observer, lock, sent.Add(limit+t.freed()))
 	t.knew(lock, granted)
 	if tries != spy.tries.Load() {
-		t.Errorf(Hygiene, "renewed after its maximum hold")
+		t.Errorf(Liveness, "the lock was renewed after its maximum hold time")
 	}
 
 	// A work that has ended need not keep others waiting.

@@ -13,15 +13,15 @@ import (
 // later check would pass without a fault.
 var networkChecks = []check{{
 	name:   "faults-are-real-cut",
-	clause: "No byte passes a link that is cut, and what was kept back arrives after Heal.",
+	clause: "No data passes during a partition, and blocked data is delivered after Heal.",
 	run:    func(t *trial) { deadLink(t, func(net *Network) { net.Cut() }) },
 }, {
 	name:   "faults-are-real-hang",
-	clause: "A server that hangs answers nothing, and goes on after Heal.",
+	clause: "A hung server sends no replies, and resumes after Heal.",
 	run:    func(t *trial) { deadLink(t, (*Network).Hang) },
 }, {
 	name:   "faults-are-real-delay",
-	clause: "A call over a delayed link takes at least one way there and one way back.",
+	clause: "A call over a delayed network takes at least one round trip.",
 	run: func(t *trial) {
 		l, net := t.open()
 		t.warm(l)
@@ -29,36 +29,36 @@ var networkChecks = []check{{
 		began := time.Now()
 		t.acquire(l, t.key("slow"))
 		if took := time.Since(began); took < 70*time.Millisecond {
-			t.Fatalf(Hygiene, "an acquire took %v, want at least 70 ms: does the harness use the Network?", took)
+			t.Fatalf(Hygiene, "an acquire took %v, want at least 70 ms: does the harness use the Network?",
+				took)
 		}
 	},
 }, {
 	name:   "faults-are-real-late",
-	clause: "A request that is held reaches the server when it lands, although its caller has given up.",
+	clause: "A delayed request reaches the server even if its caller has given up.",
 	run: func(t *trial) {
 		l, net := t.open()
 		observer, _ := t.open()
 		key := t.key("")
 		lease := t.acquire(l, key, ttl(10*t.TTL))
+		before := t.atRest(net)
 		net.Hold()
 		t.unanswered("release", func(ctx context.Context) error { return l.Release(ctx, lease) })
 		t.mustBeHeld(observer, key)
 		ctx, cancel := context.WithTimeout(t.ctx, t.TTL)
 		defer cancel()
 		if err := net.Land(ctx); err != nil {
-			t.Fatalf(Hygiene, "the server did not answer what landed: %v", err)
+			t.Fatalf(Liveness, "the server did not reply to the delayed request: %v", err)
 		}
-		t.eventually(t.TTL+t.slack, "the release has landed", func() bool {
-			lease, held := t.try(observer, key)
-			if !held {
-				t.release(observer, lease)
-			}
-			return !held
-		})
+		if net.Stats().Replies == before.Replies && t.isHeld(observer, key) {
+			t.Fatalf(Liveness, "the delayed request did not reach the server")
+		}
+		net.Heal()
+		t.finishRelease(l, observer, lease)
 	},
 }, {
 	name:   "faults-are-real-swallow",
-	clause: "The reply that is swallowed is one to a request on which the server has acted.",
+	clause: "A reply can be dropped, and the call can then be repeated.",
 	run: func(t *trial) {
 		l, net := t.open()
 		observer, _ := t.open()
@@ -67,17 +67,11 @@ var networkChecks = []check{{
 		swallowed := net.SwallowReply()
 		err := l.Release(t.ctx, lease)
 		if !t.wait(swallowed, t.TTL) {
-			t.Fatalf(Hygiene, "no reply was swallowed, and the release got %v: does the harness use the Network?", err)
+			t.Fatalf(Liveness,
+				"no reply was dropped, and Release returned %v: does the harness use the Network?",
+				err)
 		}
-		if err != nil && t.Cluster.independent() {
-			// Each server decides for itself, and the reset has kept some from hearing of it, perhaps on more than one connection.
-			t.eventually(t.TTL, "the release is repeated", func() bool {
-				err := l.Release(t.ctx, lease)
-				return err == nil || errors.Is(err, locker.ErrLost)
-			})
-		}
-		lease, _ = t.freeWithin(observer, key, time.Now(), t.TTL) // if there are several servers, the others may be slower
-		t.release(observer, lease)
+		t.finishRelease(l, observer, lease)
 	},
 }, {
 	name:   "faults-are-real-reset",
@@ -102,11 +96,19 @@ var networkChecks = []check{{
 		})
 		// What has no connections to make again cannot go on with what it was doing.
 		if net.Stats().Dials == dials {
-			_ = receive(t, ended, t.soon(), "a wait ends when its link is reset: does the harness use the Network?")
+			_ = receive(t, ended, t.soon(), "a wait ends when its connection is reset: does the harness use the Network?")
 		}
 		t.release(observer, lease)
 	},
 }}
+
+// finishRelease repeats an interrupted Release and waits for the key to be free. The request that
+// got through need not have freed it: it may have been a read, or reached only some of the servers.
+func (t *trial) finishRelease(l, observer locker.Locker, lease locker.Lease) {
+	_ = t.answered(func() error { return l.Release(t.ctx, lease) })
+	next, _ := t.freeWithin(observer, lease.Key, time.Now(), t.TTL)
+	t.release(observer, next)
+}
 
 // deadLink checks that a request does not pass the fault.
 func deadLink(t *trial, fault func(*Network)) {
@@ -116,12 +118,13 @@ func deadLink(t *trial, fault func(*Network)) {
 	lease := t.acquire(l, key, ttl(10*t.TTL))
 	before := t.atRest(net)
 	if before.Requests == 0 || before.BytesUp == 0 || before.BytesDown == 0 {
-		t.Fatalf(Hygiene, "an acquire has left no trace on the link (%+v): the harness does not use the Network", before)
+		t.Fatalf(Hygiene, "Acquire caused no traffic (%+v): the harness does not use the Network", before)
 	}
 	fault(net)
 	t.unanswered("release", func(ctx context.Context) error { return l.Release(ctx, lease) })
 	if after := net.Stats(); after.BytesDown != before.BytesDown {
-		t.Errorf(Hygiene, "%d bytes have come from the server over a dead link", after.BytesDown-before.BytesDown)
+		t.Errorf(Liveness, "%d bytes arrived from the server during a partition",
+			after.BytesDown-before.BytesDown)
 	}
 	t.mustBeHeld(observer, key)
 	net.Heal()
@@ -134,7 +137,7 @@ func deadLink(t *trial, fault func(*Network)) {
 
 // atRest waits until nothing is on its way: a call that asks several servers returns when enough of them have answered.
 func (t *trial) atRest(net *Network) faultnet.Stats {
-	t.eventually(t.TTL, "nothing is on its way while no call is made", func() bool { return t.still(net) })
+	t.eventually(t.TTL, "the idle Locker stops sending", func() bool { return t.still(net) })
 	return net.Stats()
 }
 
@@ -145,10 +148,11 @@ func (t *trial) unanswered(what string, call func(context.Context) error) {
 	began := time.Now()
 	err := call(ctx)
 	if !errors.Is(err, context.DeadlineExceeded) {
-		t.Fatalf(Hygiene, "%s over a dead link got %v, want DeadlineExceeded", what, err)
+		t.Fatalf(Hygiene, "%s during a partition returned %v, want DeadlineExceeded", what, err)
 	}
 	t.wrapped(err)
 	if took := time.Since(began); took > 100*time.Millisecond+t.slack {
-		t.Errorf(Hygiene, "%s over a dead link returned %v after its ctx, more than %v", what, took-100*time.Millisecond, t.slack)
+		t.Errorf(Liveness, "%s during a partition returned %v after its context ended, want at most %v",
+			what, took-100*time.Millisecond, t.slack)
 	}
 }

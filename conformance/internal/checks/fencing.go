@@ -21,23 +21,23 @@ var fencingChecks = []check{
 	},
 	{
 		name:   "token-is-the-grants",
-		clause: "Token is the same for the whole life of the grant, across Extend and after a successor took over.",
+		clause: "A lease's token never changes, even after Extend or after the lock is lost.",
 		run:    tokenIsTheGrants,
 	},
 	{
 		name:   "token-survives-crash",
-		clause: "Tokens still grow over the events that Capabilities.Fencing names.",
+		clause: "Tokens keep increasing across the events that Capabilities.Fencing names.",
 		hurts:  true,
 		run:    tokenSurvivesCrash,
 	},
 	{
 		name:   "token-range",
-		clause: "A Token is at most 2^53, and passes every layer unharmed.",
+		clause: "A token is at most 2^53, and every method preserves it exactly.",
 		run:    tokenRange,
 	},
 	{
 		name:   "no-leftovers",
-		clause: "What stays on the server after a lock was released ends by itself.",
+		clause: "Everything that a released lock leaves on the server eventually expires.",
 		needs:  needLeftovers,
 		alone:  true,
 		run:    noLeftovers,
@@ -56,8 +56,10 @@ type tokens struct {
 
 // granted notes the next grant.
 func (k *tokens) granted(lease locker.Lease) {
-	if lease.Token <= k.last || lease.Token > maxToken {
-		k.t.Errorf(Hygiene, "%q was granted with token %d after token %d", k.key, lease.Token, k.last)
+	if lease.Token == 0 || lease.Token > maxToken {
+		k.t.Errorf(Fencing, "%q was granted with the invalid token %d, want 1 to 2^53", k.key, lease.Token)
+	} else if lease.Token <= k.last {
+		k.t.Errorf(Fencing, "%q was granted with token %d after token %d", k.key, lease.Token, k.last)
 	}
 	k.last = max(k.last, lease.Token)
 }
@@ -103,14 +105,14 @@ func tokenIsTheGrants(t *trial) {
 	lease := t.acquire(l, key)
 	same := func(lock string, got uint64, want uint64) {
 		if got != want {
-			t.Errorf(Hygiene, "%s has token %d, and was granted with %d", lock, got, want)
+			t.Errorf(Fencing, "%s has token %d, but was granted with token %d", lock, got, want)
 		}
 	}
 	for i := range 5 {
 		t.release(other, t.acquire(other, t.key(fmt.Sprint("another lock ", i)))) // takes tokens, if they are shared
 		fresh, err := l.Extend(t.ctx, lease)
 		if err != nil {
-			t.Fatalf(Hygiene, "extend: %v", err)
+			t.Fatalf(Liveness, "extend: %v", err)
 		}
 		same("the extended lease", fresh.Token, lease.Token)
 		if holding := t.inspect(other, key); holding.Token != 0 {
@@ -122,26 +124,26 @@ func tokenIsTheGrants(t *trial) {
 
 	lock, err := client.Acquire(t.ctx, key, locker.WithoutHeartbeat())
 	if err != nil {
-		t.Fatalf(Hygiene, "acquire: %v", err)
+		t.Fatalf(Liveness, "acquire: %v", err)
 	}
 	granted := lock.Token()
 	if granted <= lease.Token {
-		t.Errorf(Hygiene, "granted with token %d after token %d", granted, lease.Token)
+		t.Errorf(Fencing, "token %d is not greater than the previous token %d", granted, lease.Token)
 	}
 	if err := lock.Extend(t.ctx); err != nil {
-		t.Fatalf(Hygiene, "extend: %v", err)
+		t.Fatalf(Liveness, "extend: %v", err)
 	}
 	same("the extended lock", lock.Token(), granted)
 	successor, _ := t.freeWithin(other, key, time.Now(), t.freed())
 	same("the lost lock", lock.Token(), granted)
 	if lost, ok := errors.AsType[*locker.LostError](lock.Err()); !ok || lost.Token != granted {
-		t.Errorf(Hygiene, "the lock with token %d ended with %v", granted, lock.Err())
+		t.Errorf(Liveness, "the lock with token %d ended with %v", granted, lock.Err())
 	}
 	if successor.Token <= granted {
-		t.Errorf(Hygiene, "the successor of token %d was granted token %d", granted, successor.Token)
+		t.Errorf(Fencing, "the successor of token %d was granted token %d", granted, successor.Token)
 	}
 	if err := lock.Extend(t.ctx); !errors.Is(err, locker.ErrLost) {
-		t.Errorf(Hygiene, "extending the lost lock got %v, want ErrLost", err)
+		t.Errorf(ifSucceeded(err, Exclusion), "Extend of a lost lock returned %v, want ErrLost", err)
 	}
 	same("the lost lock", lock.Token(), granted)
 	t.undisturbed(other, successor)
@@ -150,44 +152,52 @@ func tokenIsTheGrants(t *trial) {
 // tokenSurvivesCrash has another client write all the time. What a server forgets that answers before it has written, as some
 // can be told to, is for its backend's own tests: see TestTokensSurviveUnwrittenLog in pgbackend.
 func tokenSurvivesCrash(t *trial) {
-	events := []struct {
-		name  string
-		reach locker.Fencing
-		cause func(context.Context) error
-		times int
-	}{
-		{"Server.Crash", locker.FencingCrash, t.Server.Crash, 5},
-		{"Server.Restart", locker.FencingRestart, t.Server.Restart, 1},
-	}
-	tried := false
-	for _, e := range events {
-		if t.caps.Fencing < e.reach || e.cause == nil {
-			t.Logf("not tried: %s (the harness has it: %t; tokens survive: %v)", e.name, e.cause != nil, t.caps.Fencing)
-			continue
+	survives := func(level locker.Fencing, field string, event func(context.Context) error, times int) {
+		switch {
+		case t.caps.Fencing < level:
+		case event == nil:
+			t.lacks(field)
+		default:
+			t.tokensSurvive(field, event, times)
 		}
-		tried = true
-		l, _ := t.open()
-		key := t.key(e.name)
-		seen := &tokens{t: t, key: key}
-		for range e.times {
-			busy, stop := context.WithCancel(t.ctx)
-			written := t.keepWriting(busy)
-			lease := t.acquireAgain(l, key)
-			t.outside(e.name, e.cause)
-			seen.granted(lease)
-			stop()
-			<-written
-			// If the server has kept the lock it is given back, so that the next need not wait for its end.
-			poll(t.TTL, func() bool { return known(l.Release(t.ctx, lease)) })
-		}
-		last := t.acquireAgain(l, key)
-		seen.granted(last)
-		t.release(l, last)
 	}
-	if !tried {
-		t.Skipf("nothing to try: tokens survive %v, and the harness can crash or restart the server: %t, %t",
-			t.caps.Fencing, t.Server.Crash != nil, t.Server.Restart != nil)
+	survives(locker.FencingCrash, "Server.Crash", t.Server.Crash, 5)
+	survives(locker.FencingRestart, "Server.Restart", t.Server.Restart, 1)
+	switch {
+	case t.caps.Fencing < locker.FencingCrash:
+		t.Skipf("Capabilities.Fencing does not cover a crash")
+	case t.Server.Crash == nil:
+		t.Skipf("needs Harness.Server.Crash")
 	}
+}
+
+// tokensSurvive checks that tokens increase across repeated server restarts.
+func (t *trial) tokensSurvive(field string, restart func(context.Context) error, times int) {
+	l, net := t.open()
+	seen := &tokens{t: t, key: t.key(field)}
+	lease := t.acquireAgain(l, seen.key)
+	seen.granted(lease)
+	dials := net.Stats().Dials
+	for range times {
+		busy, stop := context.WithCancel(t.ctx)
+		written := t.keepWriting(busy)
+		lease = t.reacquire(l, lease, seen) // The newest token is the likeliest to be lost.
+		t.outside(field, restart)
+		stop()
+		<-written
+	}
+	t.release(l, t.reacquire(l, lease, seen))
+	if dials > 0 && net.Stats().Dials == dials {
+		t.record(Skipped, "not exercised: Harness.%s did not break any connection", field)
+	}
+}
+
+// reacquire releases a lease, in case the server still has it, and acquires its key again.
+func (t *trial) reacquire(l locker.Locker, lease locker.Lease, seen *tokens) locker.Lease {
+	poll(t.TTL, func() bool { return known(l.Release(t.ctx, lease)) })
+	lease = t.acquireAgain(l, lease.Key)
+	seen.granted(lease)
+	return lease
 }
 
 // keepWriting makes another client take and release locks until ctx ends, so that the server has always something to
@@ -221,7 +231,7 @@ func (t *trial) acquireAgain(l locker.Locker, key string) (lease locker.Lease) {
 		lease, err = l.Acquire(t.ctx, t.request(key, noWait))
 		return err == nil
 	}) {
-		t.Fatalf(Hygiene, "the server is up again, but %q cannot be acquired: %v", key, err)
+		t.Fatalf(Liveness, "the server is up again, but %q cannot be acquired: %v", key, err)
 	}
 	return lease
 }
@@ -236,17 +246,18 @@ func tokenRange(t *trial) {
 		seen.last = uint64(time.Date(2100, 1, 1, 0, 0, 0, 0, time.UTC).UnixMicro()) + 1
 		t.outside("SeedToken", func(ctx context.Context) error { return t.SeedToken(ctx, key, seen.last) })
 	} else {
-		t.Logf("only with the tokens of today: the harness has no SeedToken")
+		t.lacks("SeedToken")
 	}
 	for range 3 {
 		lease := t.acquire(l, key, ttl(long))
 		seen.granted(lease)
 		fresh, err := l.Extend(t.ctx, lease)
 		if err != nil || fresh.Token != lease.Token {
-			t.Errorf(Hygiene, "extending token %d: token %d, %v", lease.Token, fresh.Token, err)
+			t.Errorf(ifSucceeded(err, Fencing), "Extend of token %d returned token %d and error %v",
+				lease.Token, fresh.Token, err)
 		}
 		if holding := t.inspect(observer, key); holding.Token != 0 && holding.Token != lease.Token {
-			t.Errorf(Hygiene, "granted token %d, but Inspect tells %d", lease.Token, holding.Token)
+			t.Errorf(Hygiene, "the lease has token %d, but Inspect reports %d", lease.Token, holding.Token)
 		}
 		t.listed(observer, lease)
 		t.release(l, lease)
@@ -260,12 +271,14 @@ func tokenRange(t *trial) {
 	seen.granted(lease)
 	for _, wrong := range []uint64{lease.Token - 1, lease.Token + 1} {
 		if err := breaker.Break(t.ctx, locker.Holding{Key: key, Token: wrong}); !errors.Is(err, locker.ErrLost) {
-			t.Errorf(Hygiene, "breaking token %d, which is not the holder's %d: got %v, want ErrLost", wrong, lease.Token, err)
+			t.Errorf(ifSucceeded(err, Hygiene),
+				"Break with token %d while token %d holds the key returned %v, want ErrLost",
+				wrong, lease.Token, err)
 		}
 	}
 	t.mustBeHeld(observer, key)
 	if err := breaker.Break(t.ctx, locker.Holding{Key: key, Token: lease.Token}); err != nil {
-		t.Errorf(Hygiene, "breaking token %d: %v", lease.Token, err)
+		t.Errorf(Liveness, "breaking token %d: %v", lease.Token, err)
 	}
 	t.mustBeFree(observer, key)
 }
@@ -281,17 +294,17 @@ func (t *trial) listed(observer locker.Locker, lease locker.Lease) {
 			return
 		}
 		if err != nil {
-			t.Errorf(Hygiene, "list: %v", err)
+			t.Errorf(Liveness, "list: %v", err)
 			return
 		}
 		if holding.Key == lease.Key {
 			if holding.Token != lease.Token {
-				t.Errorf(Hygiene, "granted token %d, but List tells %d", lease.Token, holding.Token)
+				t.Errorf(Hygiene, "the lease has token %d, but List reports %d", lease.Token, holding.Token)
 			}
 			return
 		}
 	}
-	t.Errorf(Hygiene, "List does not tell of %q, which is held", lease.Key)
+	t.Errorf(Hygiene, "List omits the held key %q", lease.Key)
 }
 
 func noLeftovers(t *trial) {
@@ -305,10 +318,10 @@ func noLeftovers(t *trial) {
 			ctx, cancel := t.timeout(t.slack / 20)
 			defer cancel()
 			if _, err := other.Acquire(ctx, req); err == nil {
-				t.Errorf(Hygiene, "%q was granted twice", key)
+				t.Errorf(t.journal.classify(key), "%q was granted twice", key)
 			}
 			if err := other.Release(t.ctx, locker.Lease{Key: key, ID: req.ID}); err != nil {
-				t.Errorf(Hygiene, "withdrawing the request: %v", err)
+				t.Errorf(Liveness, "withdrawing the request: %v", err)
 			}
 		}
 		t.release(l, lease)
@@ -322,11 +335,12 @@ func noLeftovers(t *trial) {
 	}
 	lease := t.acquire(l, t.key("held"), ttl(long))
 	if look(); len(all) == 0 {
-		t.Errorf(Hygiene, "the harness's Leftovers finds nothing although a lock is held: it looks in the wrong place")
+		t.Errorf(Hygiene, "Harness.Leftovers found nothing while a lock was held")
 	}
 	t.release(l, lease)
 	look()
 	if n := len(immortal); n > 0 {
-		t.Errorf(Hygiene, "%d things stay on the server for ever, such as:\n%s", n, strings.Join(immortal[:min(n, 5)], "\n"))
+		t.Errorf(Hygiene, "%d records on the server never expire, such as:\n%s",
+			n, strings.Join(immortal[:min(n, 5)], "\n"))
 	}
 }

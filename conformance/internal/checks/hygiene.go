@@ -13,13 +13,13 @@ import (
 var hygieneChecks = []check{
 	{
 		name: "dropped-locker",
-		clause: "What a Locker still holds when it is closed is left to expire. Where EarlyFree has disconnect it is " +
-			"freed at once, and its holder is told ReasonClosed.",
+		clause: "Locks still held at Close are left to expire. With EarlyFreeDisconnect they are " +
+			"freed immediately and reported lost with ReasonClosed.",
 		run: droppedLocker,
 	},
 	{
 		name:   "nothing-piles-up",
-		clause: "A call that has ended leaves no goroutine and no connection behind that live until Close.",
+		clause: "Finished calls do not accumulate goroutines or connections.",
 		long:   true,
 		run:    nothingPilesUp,
 	},
@@ -38,13 +38,14 @@ func nothingPilesUp(t *trial) {
 		defer cancel()
 		req := t.request(held.Key, ttl(long))
 		if _, err := l.Acquire(ctx, req); !errors.Is(err, context.DeadlineExceeded) {
-			t.Fatalf(Hygiene, "waiting for a key that is held: got %v, want DeadlineExceeded", err)
+			t.Fatalf(t.journal.classify(held.Key), "waiting for a held key returned %v, want DeadlineExceeded",
+				err)
 		}
 		if err := l.Release(t.ctx, locker.Lease{Key: req.Key, ID: req.ID}); err != nil {
-			t.Errorf(Hygiene, "withdrawing the request: %v", err)
+			t.Errorf(Liveness, "withdrawing the request: %v", err)
 		}
 		if _, err := l.Acquire(t.ctx, t.request(held.Key, noWait)); !errors.Is(err, locker.ErrHeld) {
-			t.Errorf(Hygiene, "a key that is held: got %v, want ErrHeld", err)
+			t.Errorf(t.journal.classify(held.Key), "Acquire of a held key returned %v, want ErrHeld", err)
 		}
 		t.release(l, t.acquire(l, free, ttl(long)))
 	}
@@ -54,7 +55,7 @@ func nothingPilesUp(t *trial) {
 		calls()
 	}
 	if !poll(20*t.slack, func() bool { return goroutineCount(t.id) < goroutines+few && net.Stats().Open < open+few }) {
-		t.Errorf(Hygiene, "after %d calls there are %d goroutines and %d connections, where there were %d and %d:\n%s",
+		t.Errorf(Hygiene, "after %d calls there are %d goroutines and %d connections, up from %d and %d:\n%s",
 			4*many, goroutineCount(t.id), net.Stats().Open, goroutines, open, goroutinesOf(t.id))
 	}
 	t.release(holder, held)
@@ -84,8 +85,8 @@ func droppedLocker(t *trial) {
 		t.release(observer, lease)
 	})
 	for range keys {
-		if reason := receive(t, told, t.soon(), "Close tells the holder of a lock that it frees"); reason != locker.ReasonClosed {
-			t.Errorf(Hygiene, "a holder was told %v by Close, want %v", reason, locker.ReasonClosed)
+		if reason := receive(t, told, t.soon(), "Close calls Request.Lost for the locks that it frees"); reason != locker.ReasonClosed {
+			t.Errorf(Liveness, "Close called Request.Lost with reason %q, want %q", reason, locker.ReasonClosed)
 		}
 	}
 }

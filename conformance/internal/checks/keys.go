@@ -18,7 +18,7 @@ func keysAreIndependent(t *trial) {
 		"a key with a NUL": t.key("k\x00"), "a key that is not UTF-8": t.key("k\xff"),
 	} {
 		if lease, err := l.Acquire(t.ctx, t.request(key, noWait)); err == nil || errors.Is(err, locker.ErrHeld) {
-			t.Errorf(Hygiene, "%s: got token %d and %v, want an error that refuses it", what, lease.Token, err)
+			t.Errorf(Hygiene, "%s: got token %d and error %v, want a validation error", what, lease.Token, err)
 		} else {
 			t.wrapped(err)
 		}

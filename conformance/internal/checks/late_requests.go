@@ -12,34 +12,32 @@ import (
 
 var lateChecks = []check{
 	{
-		name: "late-extend",
-		clause: "Extend MUST NOT touch a successor's lease, also when it reaches the server long after its own " +
-			"lease has expired.",
-		long: true,
-		run:  lateExtend,
+		name:   "late-extend",
+		clause: "An Extend that arrives after its lease expired does not affect the next holder.",
+		long:   true,
+		run:    lateExtend,
 	},
 	{
-		name: "late-release",
-		clause: "Release frees the lock if, and only if, this very grant still holds it, also when it reaches the " +
-			"server long after its lease has expired.",
-		run: lateRelease,
+		name:   "late-release",
+		clause: "A Release that arrives after its lease expired does not affect the next holder.",
+		run:    lateRelease,
 	},
 	{
 		name: "late-by-a-moment",
-		clause: "Release and Extend look at the owner and act in one step at the server: they MUST NOT touch a " +
-			"successor either when the lease ends while they are under way.",
+		clause: "Release and Extend check the owner and act atomically, so they do not affect the " +
+			"next holder if the lease expires during the call.",
 		long: true,
 		run:  lateByAMoment,
 	},
 	{
 		name:   "late-acquire",
-		clause: "A request that lands after its caller has given up leaves nothing behind.",
+		clause: "An Acquire that arrives after its caller has given up leaves nothing behind.",
 		run:    lateAcquire,
 	},
 	{
 		name: "slow-grant",
-		clause: "A grant whose answer comes when its TTL is over is an error, never an expired lease; the Client " +
-			"frees the key.",
+		clause: "If a lease expires before its reply arrives, the Client returns an error and frees " +
+			"the key.",
 		long: true,
 		run:  slowGrant,
 	},
@@ -56,16 +54,16 @@ func (t *trial) late(send func(ctx context.Context, a locker.Locker, lease locke
 	before := asked(net)
 	answer := make(chan error, 1)
 	t.spawn(func() { answer <- send(t.ctx, a, old) })
-	t.eventually(t.soon(), "the request is on its way", func() bool { return net.Stats().Requests > before.requests })
+	t.eventually(t.soon(), "the request is sent", func() bool { return net.Stats().Requests > before.requests })
 	t.pass(time.Until(old.Start.Add(old.TTL * 9 / 10)))
 	next, _ := t.freeWithin(b, key, old.Start, t.TTL+t.freed())
 	if next.Token <= old.Token {
-		t.Errorf(Hygiene, "token %d follows %d", next.Token, old.Token)
+		t.Errorf(Fencing, "token %d is not greater than the previous token %d", next.Token, old.Token)
 	}
 	return b, next, func() error {
 		t.land(net)
 		net.Heal()
-		return receive(t, answer, t.TTL+t.slack, "an answer to what came late")
+		return receive(t, answer, t.TTL+t.slack, "the delayed call returns")
 	}
 }
 
@@ -78,17 +76,20 @@ func lateExtend(t *trial) {
 		return err
 	})
 	if err := land(); err == nil {
-		t.Errorf(Hygiene, "Extend answered nil when the lease was over and its key another's")
+		t.Errorf(Exclusion, "Extend succeeded after the lease had expired and another client had acquired the key")
 	} else if !errors.Is(err, locker.ErrLost) {
-		t.Logf("Extend did not wait for its answer: %v", err) // unknown; so ask again
+		t.Logf("Extend returned before its reply arrived: %v", err) // unknown; so ask again
 	}
 	if _, err := a.Extend(t.ctx, old); !errors.Is(err, locker.ErrLost) {
-		t.Errorf(Hygiene, "a second Extend: %v, want ErrLost", err)
+		t.Errorf(ifSucceeded(err, Exclusion), "a second Extend of the expired lease returned %v, want ErrLost",
+			err)
 	}
 	observer, _ := t.open()
 	t.expires(observer, lease)
 	if _, err := b.Extend(t.ctx, lease); !errors.Is(err, locker.ErrLost) {
-		t.Errorf(Hygiene, "Extend of the successor's lease after its TTL: %v, want ErrLost", err)
+		t.Errorf(ifSucceeded(err, Exclusion),
+			"Extend of the successor's expired lease returned %v, want ErrLost",
+			err)
 	}
 }
 
@@ -98,7 +99,7 @@ func lateRelease(t *trial) {
 	})
 	observer, _ := t.open()
 	if err := land(); err == nil {
-		t.Errorf(Hygiene, "Release answered nil when the lease was over and its key another's")
+		t.Errorf(Hygiene, "Release succeeded after the lease had expired and another client had acquired the key")
 	}
 	t.mustBeHeld(observer, lease.Key)
 	t.release(b, lease)
@@ -123,7 +124,7 @@ func lateByAMoment(t *trial) {
 		granted := make(chan locker.Lease, 1)
 		t.spawn(func() {
 			if lease, err := next.Acquire(t.ctx, waiting); err != nil {
-				t.Errorf(Hygiene, "waiting for a lease that ends: %v", err)
+				t.Errorf(Liveness, "waiting for an expiring lease: %v", err)
 			} else {
 				granted <- lease
 			}
@@ -139,7 +140,7 @@ func lateByAMoment(t *trial) {
 			err = l.Release(t.ctx, old)
 		}
 		if err != nil && !errors.Is(err, locker.ErrLost) {
-			t.Errorf(Hygiene, "at the end of a lease: got %v, want nil or ErrLost", err)
+			t.Errorf(Liveness, "a call at the moment of expiry returned %v, want nil or ErrLost", err)
 		}
 		lease := receive(t, granted, old.TTL+max(t.caps.Fallback+t.slack, t.freed()), "the grant of a waiter behind a lease that ends")
 		if i%2 == 1 {
@@ -169,7 +170,7 @@ func (t *trial) lateWithdrawn(observer locker.Locker) {
 	released := spy.releases.Load()
 	net.Hold()
 	if _, err := client.Acquire(t.ctx, key, locker.WithWait(t.slack)); !errors.Is(err, context.DeadlineExceeded) {
-		t.Errorf(Hygiene, "Acquire without a link: %v, want DeadlineExceeded", err)
+		t.Errorf(Liveness, "Acquire with its request held back returned %v, want DeadlineExceeded", err)
 	}
 	t.eventually(t.soon(), "the Client withdraws its request", func() bool { return spy.releases.Load() > released })
 	t.land(net)
@@ -177,7 +178,7 @@ func (t *trial) lateWithdrawn(observer locker.Locker) {
 	lease, _ := t.freeWithin(observer, key, time.Now(), 2*t.soon()) // a new connection may have to be made before
 	t.release(observer, lease)
 	if n := spy.tries.Load(); n > 0 {
-		t.Errorf(Hygiene, "%d renewals of a lock that nobody has got", n)
+		t.Errorf(Hygiene, "%d renewals after a failed Acquire", n)
 	}
 }
 
@@ -190,7 +191,7 @@ func (t *trial) lateOrphan(observer locker.Locker) {
 	ctx, cancel := context.WithTimeout(t.ctx, t.slack)
 	defer cancel()
 	if _, err := a.Acquire(ctx, t.request(key)); !errors.Is(err, context.DeadlineExceeded) {
-		t.Errorf(Hygiene, "Acquire without a link: %v, want DeadlineExceeded", err)
+		t.Errorf(Liveness, "Acquire with its request held back returned %v, want DeadlineExceeded", err)
 	}
 	t.land(net)
 	lease, _ := t.freeWithin(observer, key, time.Now(), t.freed())
@@ -201,7 +202,7 @@ func (t *trial) lateOrphan(observer locker.Locker) {
 // backend prepares.
 func (t *trial) warmUp(client *locker.Client) {
 	if err := t.hold(client, t.key("warm/"+word(8))).Release(t.ctx); err != nil {
-		t.Errorf(Hygiene, "release: %v", err)
+		t.Errorf(Liveness, "release: %v", err)
 	}
 }
 
@@ -210,7 +211,7 @@ func (t *trial) land(net *Network) {
 	ctx, cancel := context.WithTimeout(t.ctx, t.TTL+t.slack)
 	defer cancel()
 	if err := net.Land(ctx); err != nil {
-		t.Fatalf(Hygiene, "what was held up does not land: %v", err)
+		t.Fatalf(Liveness, "the server did not reply to the delayed request: %v", err)
 	}
 }
 
@@ -235,14 +236,15 @@ func (t *trial) slowAnswer(observer locker.Locker) {
 	lock, err := client.Acquire(t.ctx, key)
 	took := time.Since(began)
 	if err == nil {
-		t.Errorf(Hygiene, "granted with a TTL of %v by an answer that took %v; Err says %v", t.TTL, took, lock.Err())
+		t.Errorf(Exclusion, "Acquire returned a lock with a TTL of %v from a reply that took %v; Lock.Err is %v",
+			t.TTL, took, lock.Err())
 		return
 	}
 	if errors.Is(err, locker.ErrHeld) {
-		t.Errorf(Hygiene, "acquire of a free key: %v", err)
+		t.Errorf(Liveness, "acquire of a free key: %v", err)
 	}
 	if way := t.TTL + t.caps.Granularity; took > 12*way+t.slack { // a connection that must be opened takes several ways
-		t.Errorf(Hygiene, "a hopeless acquire was given up after %v, on a link on which each answer takes %v", took, way)
+		t.Errorf(Liveness, "Acquire took %v to give up when each reply takes %v", took, way)
 	}
 	lease, _ := t.freeWithin(observer, key, time.Now(), t.freed()) // what withdraws it may need a new connection
 	t.release(observer, lease)
@@ -265,11 +267,11 @@ func (t *trial) slowRequest(observer locker.Locker) {
 		}
 		answer <- err
 	})
-	t.eventually(t.soon(), "the request is on its way", func() bool { return net.Stats().Requests > before.requests })
+	t.eventually(t.soon(), "the request is sent", func() bool { return net.Stats().Requests > before.requests })
 	t.pass(lasting)
 	net.Heal()
-	if err := receive(t, answer, t.freed(), "an answer to what came late"); errors.Is(err, locker.ErrHeld) || errors.Is(err, locker.ErrLost) {
-		t.Errorf(Hygiene, "acquire of a free key: %v", err)
+	if err := receive(t, answer, t.freed(), "the delayed call returns"); errors.Is(err, locker.ErrHeld) || errors.Is(err, locker.ErrLost) {
+		t.Errorf(Liveness, "acquire of a free key: %v", err)
 	}
 	lease, _ := t.freeWithin(observer, key, time.Now(), 2*t.soon()) // a new connection may have to be made before
 	t.release(observer, lease)

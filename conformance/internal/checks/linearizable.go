@@ -194,7 +194,7 @@ func linearizable(t *trial) {
 			return
 		}
 	}
-	t.Skipf("%d histories could not be judged in time", histories)
+	t.Skipf("not exercised: the linearizability checker timed out on %d histories", histories)
 }
 
 // write lets clients use keys for 4 T, in good order and not. Every other link fails: what is not answered explains much,
@@ -226,7 +226,7 @@ func (h *historian) judge() bool {
 		}
 	}
 	if least := 6; grants < least {
-		t.Errorf(Hygiene, "a history of %d operations has %d grants, fewer than %d: too few to show anything", len(h.ops), grants, least)
+		t.record(Skipped, "not exercised: a history of %d operations has only %d grants, want at least %d", len(h.ops), grants, least)
 	}
 	result, info := porcupine.CheckOperationsVerbose(lockModel, h.ops, 20*t.slack)
 	if result == porcupine.Illegal {
@@ -234,7 +234,12 @@ func (h *historian) judge() bool {
 		if err := porcupine.VisualizePath(lockModel, info, path); err != nil {
 			t.Errorf(Hygiene, "the history cannot be drawn: %v", err)
 		}
-		t.Errorf(Hygiene, "no order of these %d operations is that of one lock; the history is drawn in %s", len(h.ops), path)
+		// A spurious ErrHeld or ErrLost is also not linearizable, but it is safe.
+		key, class := t.journal.worstKey()
+		if class.Safety() {
+			t.Errorf(class, "a grant of %q conflicts with the previous one", key)
+		}
+		t.Errorf(class, "a history of %d operations is not linearizable; see %s", len(h.ops), path)
 	}
 	return result != porcupine.Unknown
 }

@@ -15,49 +15,49 @@ import (
 var lossChecks = []check{
 	{
 		name:   "lost-before-freed",
-		clause: "When renewals fail, the work is told before anybody else can be granted the lock, in every run.",
+		clause: "If renewal fails, the lock is reported lost before another client can acquire it.",
 		run:    lostBeforeFreed,
 	},
 	{
 		name: "hang",
-		clause: "A server that accepts everything and answers nothing is asked again, and the work is told before " +
-			"anybody else can be granted the lock.",
+		clause: "If the server hangs, renewal is retried, and the lock is reported lost before " +
+			"another client can acquire it.",
 		run: hang,
 	},
 	{
 		name: "evicted",
-		clause: "A holder whose lock was taken away is told at once on a live link, by the deadline otherwise; no " +
-			"renewal brings the lock back.",
+		clause: "A revoked lock is reported lost promptly, or by its deadline during a partition. " +
+			"Renewal does not restore it.",
 		needs: needExpire,
 		run:   evicted,
 	},
 	{
 		name: "evicted-by-reset",
-		clause: "Where EarlyFree says disconnect, a holder whose link was reset is told at once, and no renewal brings " +
-			"the lock back.",
+		clause: "With EarlyFreeDisconnect, a lock is reported lost after its connection is reset. " +
+			"Renewal does not restore it.",
 		run: evictedByReset,
 	},
 	{
 		name:   "healthy-after-loss",
-		clause: "A Client that has lost a lock and its link acquires and holds like before once the link is back.",
+		clause: "A Client that lost a lock in a partition works normally once the network heals.",
 		long:   true,
 		run:    healthyAfterLoss,
 	},
 	{
 		name: "quiet-after-release",
-		clause: "Once Release has returned, no request names that lock again; a Release that races with the " +
-			"heartbeat is no loss and leaves nothing.",
+		clause: "No request mentions a lock after Release returns. A Release that races with a " +
+			"renewal succeeds and leaves nothing behind.",
 		run: quietAfterRelease,
 	},
 	{
 		name: "release-while-down",
-		clause: "Release returns by its own time-out also without a link, with an error that is no loss; the lock " +
-			"then ends with its TTL.",
+		clause: "During a partition, Release times out with an error other than ErrLost, and the lock " +
+			"expires.",
 		run: releaseWhileDown,
 	},
 	{
 		name:   "locks-are-not-forgotten",
-		clause: "Each of many locks of one Client is reported lost before another is granted it.",
+		clause: "Each of a Client's many locks is reported lost before another client acquires it.",
 		run:    locksAreNotForgotten,
 	},
 }
@@ -93,7 +93,7 @@ func hang(t *trial) {
 		_, granted := t.takeOver(observer, lock, time.Now().Add(t.freed()))
 		late[i] = t.expired(lock, granted)
 		if tries = spy.tries.Load() - tries; tries < 2 {
-			t.Errorf(Hygiene, "%d tries to renew while the server hung, want 2 at least", tries)
+			t.Errorf(Liveness, "%d renewal attempts while the server hung, want at least 2", tries)
 		}
 	})
 	t.inTime(late)
@@ -113,7 +113,7 @@ func evicted(t *trial) {
 
 func evictedByReset(t *trial) {
 	if t.caps.EarlyFree&locker.EarlyFreeDisconnect == 0 {
-		t.Skipf("the backend says that a reset evicts nobody: blip holds it to that")
+		t.Skipf("Capabilities.EarlyFree does not include disconnect")
 	}
 	l, net := t.open()
 	observer, _ := t.open()
@@ -126,7 +126,7 @@ func evictedByReset(t *trial) {
 		}
 		return !held
 	}) {
-		t.Skipf("a reset of the link does not end what the backend's locks end with")
+		t.Skipf("not exercised: resetting the connections did not free the lock")
 	}
 	t.evict(eviction{name: "taken over", reset: true}, eviction{name: "left free", reset: true, staysFree: true})
 }
@@ -163,7 +163,7 @@ func (t *trial) evict(evictions ...eviction) {
 				reason = t.endsBy(lock, told)
 			}
 			if !slices.Contains(reasons, reason) {
-				t.Errorf(Hygiene, "%s: the holder was told %v, want one of %v", e.name, reason, reasons)
+				t.Errorf(Liveness, "%s: the lock ended with reason %q, want one of %q", e.name, reason, reasons)
 			}
 		}
 		if e.staysFree {
@@ -171,12 +171,14 @@ func (t *trial) evict(evictions ...eviction) {
 		}
 		next, _ := t.freeWithin(observer, lock.Key(), time.Now(), t.soon(), ttl(long)) // outlives the deadline
 		if next.Token <= lock.Token() {
-			t.Errorf(Hygiene, "%s: token %d follows %d, which was evicted", e.name, next.Token, lock.Token())
+			t.Errorf(Fencing, "%s: token %d is not greater than the revoked token %d",
+				e.name, next.Token, lock.Token())
 		}
 		mustBeTold()
 		net.Heal()
 		if err := lock.Extend(t.ctx); !errors.Is(err, locker.ErrLost) {
-			t.Errorf(Hygiene, "%s: Extend of a lock that was evicted: %v, want ErrLost", e.name, err)
+			t.Errorf(ifSucceeded(err, Exclusion), "%s: Extend of a revoked lock returned %v, want ErrLost",
+				e.name, err)
 		}
 		t.release(observer, next)
 		t.pass(t.TTL / 2) // longer than a heartbeat
@@ -197,17 +199,17 @@ func healthyAfterLoss(t *trial) {
 	defer cancel()
 	lock, err := client.Acquire(ctx, key)
 	if err != nil {
-		t.Fatalf(Hygiene, "acquire after a loss: %v", err)
+		t.Fatalf(Liveness, "acquire after a loss: %v", err)
 	}
 	if lock.Token() <= first.Token() {
-		t.Errorf(Hygiene, "token %d follows %d, which was lost", lock.Token(), first.Token())
+		t.Errorf(Fencing, "token %d is not greater than the lost token %d", lock.Token(), first.Token())
 	}
 	if err := first.Release(t.ctx); !errors.Is(err, locker.ErrLost) {
 		t.Errorf(Hygiene, "Release of a lost lock: %v, want ErrLost", err)
 	}
 	t.staysHeld(watch(lock.Context(), lock), spy, observer)
 	if err := lock.Release(t.ctx); err != nil {
-		t.Errorf(Hygiene, "release: %v", err)
+		t.Errorf(Liveness, "release: %v", err)
 	}
 }
 
@@ -228,12 +230,12 @@ func (t *trial) quiet(observer locker.Locker) {
 	idle, _, idleNet := t.spied()
 	key := t.key("quiet")
 	if err := t.hold(idle, t.key("idle")).Release(t.ctx); err != nil {
-		t.Errorf(Hygiene, "release: %v", err)
+		t.Errorf(Liveness, "release: %v", err)
 	}
 	lock := t.hold(busy, key)
 	t.eventually(t.TTL+t.slack, "the lock is renewed twice", func() bool { return spy.renewals.Load() >= 2 })
 	if err := lock.Release(t.ctx); err != nil {
-		t.Errorf(Hygiene, "release: %v", err)
+		t.Errorf(Liveness, "release: %v", err)
 	}
 
 	tries, naming := spy.tries.Load(), net.Naming(key)
@@ -242,14 +244,14 @@ func (t *trial) quiet(observer locker.Locker) {
 	t.pass(t.TTL) // three heartbeats
 	after, idleAfter := net.Stats(), idleNet.Stats()
 	if n := naming(); n > 0 {
-		t.Errorf(Hygiene, "%d requests named the key after its release", n)
+		t.Errorf(Liveness, "%d requests mentioned the key after its release", n)
 	}
 	if n := spy.tries.Load() - tries; n > 0 {
 		t.Errorf(Hygiene, "%d renewals after the release", n)
 	}
 	// One more than the other, for they are not in step.
 	if n, most := after.Requests-before.Requests, idleAfter.Requests-idleBefore.Requests+1; n > most {
-		t.Errorf(Hygiene, "%d requests (%d bytes) after the release, want the %d of an idle Locker",
+		t.Errorf(Liveness, "%d requests (%d bytes) after the release, want the %d of an idle Locker",
 			n, after.BytesUp-before.BytesUp, most)
 	}
 	t.mustBeFree(observer, key)
@@ -266,15 +268,16 @@ func (t *trial) releaseRacesHeartbeat(observer locker.Locker) {
 			lock := t.hold(client, keys[i]) // and so the one before has left nothing
 			t.pass(every - time.Millisecond + rand.N(2*time.Millisecond))
 			if err := lock.Release(t.ctx); err != nil {
-				t.Errorf(Hygiene, "a release that races with the heartbeat: %v", err)
+				t.Errorf(Liveness, "a release that races with the heartbeat: %v", err)
 			}
 			if err := lock.Err(); !errors.Is(err, locker.ErrReleased) {
-				t.Errorf(Hygiene, "Err after a release that races with the heartbeat: %v, want ErrReleased", err)
+				t.Errorf(Liveness, "Err after a release that races with the heartbeat: %v, want ErrReleased",
+					err)
 			}
 		}
 	})
 	if spy.tries.Load() == 0 {
-		t.Errorf(Hygiene, "no release raced with a heartbeat")
+		t.record(Skipped, "not exercised: no Release raced with a renewal")
 	}
 	t.pass(5 * every)
 	for _, key := range keys {
@@ -292,13 +295,15 @@ func releaseWhileDown(t *trial) {
 	began := time.Now()
 	err := lock.Release(t.ctx)
 	if took := time.Since(began); took > timeout+t.slack {
-		t.Errorf(Hygiene, "Release without a link took %v, want %v at most", took, timeout)
+		t.Errorf(Liveness, "Release during a partition took %v, want at most %v", took, timeout)
 	}
 	if err == nil || errors.Is(err, locker.ErrLost) {
-		t.Errorf(Hygiene, "Release without a link: %v, want an error that is no loss", err)
+		t.Errorf(ifSucceeded(err, Hygiene),
+			"Release during a partition returned %v, want an error other than ErrLost",
+			err)
 	}
 	if again := lock.Release(t.ctx); !errors.Is(again, err) {
-		t.Errorf(Hygiene, "the second Release: %v, want the answer of the first, %v", again, err)
+		t.Errorf(Hygiene, "the second Release returned %v, want the first one's result, %v", again, err)
 	}
 	tries := spy.tries.Load()
 	t.freeWithin(observer, lock.Key(), began, t.freed())
@@ -331,7 +336,9 @@ func locksAreNotForgotten(t *trial) {
 	t.pass(t.TTL / 3) // what the Client had sent for its locks arrives
 	t.parallel(len(locks), func(i int) {
 		if err := locks[i].Err(); !errors.Is(err, locker.ErrLost) {
-			t.Errorf(Hygiene, "Err of a lost lock after the cut: %v, want ErrLost", err)
+			t.Errorf(ifSucceeded(err, Exclusion),
+				"Lock.Err of a lost lock is %v after the partition, want ErrLost",
+				err)
 		}
 		t.mustBeHeld(other, locks[i].Key())
 		t.release(observer, leases[i])

@@ -30,13 +30,13 @@ func heldIsKnown(t *trial) {
 		_, err := l.Acquire(ctx, req)
 		cancel()
 		if err == nil || errors.Is(err, locker.ErrHeld) {
-			t.Errorf(Hygiene, "an acquire of a key that nobody holds got %v over a link on which nothing is answered", err)
+			t.Errorf(Hygiene, "Acquire of a free key returned %v although the server never replied", err)
 		}
 	}
 	net.Heal()
 	for _, req := range asked {
 		if err := t.answered(func() error { return l.Release(t.ctx, locker.Lease{Key: key, ID: req.ID}) }); err != nil {
-			t.Errorf(Hygiene, "withdrawing a request: %v", err)
+			t.Errorf(Liveness, "withdrawing a request: %v", err)
 		}
 	}
 	t.release(observer, t.acquire(observer, key))
@@ -64,20 +64,21 @@ func ambiguousAcquire(t *trial) {
 		held := t.isHeld(observer, req.Key)
 		switch {
 		case errors.Is(err, locker.ErrHeld):
-			t.Errorf(Hygiene, "nobody but this request asks for %q, whose answer was swallowed; it got %v", req.Key, err)
+			t.Errorf(Hygiene, "Acquire of the uncontended key %q lost its reply and returned %v", req.Key, err)
 		case err != nil && held:
 			hits++
 		case err == nil && !held:
-			t.Errorf(Hygiene, "Acquire got nil, but nobody holds the key")
+			t.Errorf(t.journal.classify(req.Key), "Acquire succeeded after a lost reply, but another client could acquire the key")
 		}
 		if again, err := l.Acquire(t.ctx, req); err == nil {
 			t.mustBeHeld(observer, req.Key)
 			if holding := t.inspect(observer, req.Key); holding.Token != 0 && holding.Token != again.Token {
-				t.Errorf(Hygiene, "made again, the request got token %d, but the server knows %d", again.Token, holding.Token)
+				t.Errorf(Fencing, "the repeated request got token %d, but the server has token %d",
+					again.Token, holding.Token)
 			}
 		}
 		if err := t.answered(func() error { return l.Release(t.ctx, locker.Lease{Key: req.Key, ID: req.ID}) }); err != nil {
-			t.Errorf(Hygiene, "withdrawing the request: %v", err)
+			t.Errorf(Liveness, "withdrawing the request: %v", err)
 		}
 		t.mustBeFree(observer, req.Key)
 	}
@@ -96,15 +97,16 @@ func ambiguousAcquire(t *trial) {
 			hits++
 		}
 		if errors.Is(err, locker.ErrHeld) || errors.Is(err, locker.ErrLost) {
-			t.Errorf(Hygiene, "nobody but this Client asks for %q, whose answer was swallowed; it got %v", key, err)
+			t.Errorf(Liveness, "Client.Acquire of the uncontended key %q lost its reply and returned %v",
+				key, err)
 		}
 		net.Heal()
 		t.withdrawn(observer, key)
 	}
 	if gone == 0 {
-		t.Errorf(Hygiene, "no reply was swallowed: does the harness use the Network?")
+		t.Errorf(Hygiene, "no reply was dropped: does the harness use the Network?")
 	}
-	t.Logf("%d of %d replies that were swallowed hit an Acquire", hits, gone)
+	t.Logf("%d of %d dropped replies made Acquire fail", hits, gone)
 }
 
 func ambiguousRelease(t *trial) {
@@ -121,7 +123,9 @@ func ambiguousRelease(t *trial) {
 			hits++
 		}
 		if again := t.answered(func() error { return l.Release(t.ctx, lease) }); errors.Is(err, locker.ErrLost) || again != nil {
-			t.Errorf(Hygiene, "a lost answer is not a lost lock, but Release got %v and when repeated %v", err, again)
+			t.Errorf(Hygiene,
+				"Release returned %v after a lost reply and %v when repeated, want no ErrLost and then nil",
+				err, again)
 		}
 		t.mustBeFree(observer, lease.Key)
 	}
@@ -139,11 +143,12 @@ func ambiguousRelease(t *trial) {
 		}))
 		net.Heal()
 		if err != nil || compensated {
-			t.Errorf(Hygiene, "good work whose release was not answered: Do got %v; compensation ran: %t", err, compensated)
+			t.Errorf(Liveness, "Do returned %v when only the reply to Release was lost; compensation ran: %t",
+				err, compensated)
 		}
 		t.withdrawn(observer, key)
 	}
-	t.Logf("%d of %d replies that were swallowed hit a Release", hits, attempts)
+	t.Logf("%d of %d dropped replies made Release fail", hits, attempts)
 }
 
 func acquireIsIdempotent(t *trial) {
@@ -162,7 +167,7 @@ func acquireIsIdempotent(t *trial) {
 
 		withdrawn := t.request(t.key(name+", withdrawn"), ask, ttl(long))
 		if err := l.Release(t.ctx, locker.Lease{Key: withdrawn.Key, ID: withdrawn.ID}); err != nil {
-			t.Errorf(Hygiene, "withdrawing a request that was never made: %v", err)
+			t.Errorf(Liveness, "withdrawing a request that was never made: %v", err)
 		}
 		t.staysOver(l, observer, withdrawn)
 
@@ -170,7 +175,9 @@ func acquireIsIdempotent(t *trial) {
 		lease = t.acquireTwice(l, abandoned)
 		next, granted := t.freeWithin(observer, abandoned.Key, time.Now(), t.freed())
 		if early := early(lease, granted); early > 0 {
-			t.Errorf(Hygiene, "the second answer to a request is trusted %v longer than the server keeps the lock", early)
+			t.Errorf(Exclusion,
+				"the lease from a repeated Acquire was valid for %v after another client acquired the key",
+				early)
 		}
 		t.release(observer, next)
 	})
@@ -180,17 +187,17 @@ func acquireIsIdempotent(t *trial) {
 func (t *trial) acquireTwice(l locker.Locker, req locker.Request) locker.Lease {
 	first, err := l.Acquire(t.ctx, req)
 	if err != nil {
-		t.Fatalf(Hygiene, "acquire %q, which is free: %v", req.Key, err)
+		t.Fatalf(Liveness, "acquiring the free key %q: %v", req.Key, err)
 	}
 	t.pass(t.TTL / 4)
 	ctx, cancel := t.timeout(t.TTL/4 + t.slack)
 	defer cancel()
 	second, err := l.Acquire(ctx, req)
 	if err != nil {
-		t.Fatalf(Hygiene, "the request that holds %q was made again: got %v, want the same grant", req.Key, err)
+		t.Fatalf(Liveness, "repeating the request that holds %q returned %v, want the same grant", req.Key, err)
 	}
 	if second.Key != first.Key || second.ID != first.ID || second.Token != first.Token || second.TTL != first.TTL {
-		t.Errorf(Hygiene, "the request that was granted as %+v was made again, and was granted as %+v", first, second)
+		t.Errorf(Liveness, "a request was granted as %+v, but as %+v when repeated", first, second)
 	}
 	return second
 }
@@ -201,9 +208,13 @@ func (t *trial) staysOver(l, observer locker.Locker, req locker.Request) {
 		ctx, cancel := t.timeout(t.TTL/4 + t.slack)
 		defer cancel()
 		if lease, err := l.Acquire(ctx, req); err == nil {
-			t.Errorf(Hygiene, "a request that is over was made again for a key that is %s, and was granted token %d", key, lease.Token)
+			t.Errorf(Hygiene,
+				"a released or withdrawn request was repeated while the key was %s, and got token %d",
+				key, lease.Token)
 		} else if ctx.Err() != nil {
-			t.Errorf(Hygiene, "a request that is over was made again for a key that is %s, and waited until its ctx ended: %v", key, err)
+			t.Errorf(Liveness,
+				"a released or withdrawn request was repeated while the key was %s, and waited: %v",
+				key, err)
 		}
 	}
 	again("free")
@@ -221,20 +232,23 @@ func extendIsIdempotent(t *trial) {
 	extend := func() locker.Lease {
 		var fresh locker.Lease
 		if err := t.answered(func() (err error) { fresh, err = l.Extend(t.ctx, lease); return err }); err != nil {
-			t.Errorf(Hygiene, "extending a lock that is held: %v", err)
-		} else if fresh.Key != lease.Key || fresh.ID != lease.ID || fresh.Token != lease.Token || fresh.TTL < lease.TTL {
-			t.Errorf(Hygiene, "Extend made %+v of %+v", fresh, lease)
+			t.Errorf(Liveness, "extending a lock that is held: %v", err)
+		} else if fresh.Token != lease.Token {
+			t.Errorf(Fencing, "Extend changed the token from %d to %d", lease.Token, fresh.Token)
+		} else if fresh.Key != lease.Key || fresh.ID != lease.ID || fresh.TTL < lease.TTL {
+			t.Errorf(Hygiene, "Extend returned %+v for the lease %+v", fresh, lease)
 		}
 		return fresh
 	}
 	if first, second := extend(), extend(); second.Start.Before(first.Start) {
-		t.Errorf(Hygiene, "the second Extend counts from %v before the first", first.Start.Sub(second.Start))
+		t.Errorf(Hygiene, "the second Extend's Start is %v before the first one's",
+			first.Start.Sub(second.Start))
 	}
 	t.parallel(8, func(int) { extend() })
 	if t.caps.EarlyFree&locker.EarlyFreeDisconnect == 0 {
 		net.SwallowReply()
 		if _, err := l.Extend(t.ctx, lease); errors.Is(err, locker.ErrLost) {
-			t.Errorf(Hygiene, "an Extend whose reply was swallowed got %v, want an unknown outcome", err)
+			t.Errorf(Hygiene, "Extend returned %v when only its reply was lost", err)
 		}
 		net.Heal()
 		extend()
@@ -244,7 +258,8 @@ func extendIsIdempotent(t *trial) {
 	lost := func() {
 		for range 2 {
 			if _, err := l.Extend(t.ctx, lease); !errors.Is(err, locker.ErrLost) {
-				t.Errorf(Hygiene, "extending a lock that was released got %v, want ErrLost", err)
+				t.Errorf(ifSucceeded(err, Exclusion), "Extend of a released lease returned %v, want ErrLost",
+					err)
 			}
 		}
 	}
@@ -283,7 +298,7 @@ func releaseIsIdempotent(t *trial) {
 	successor = t.acquire(other, req.Key, ttl(long))
 	refused := t.request(req.Key, noWait)
 	if _, err := l.Acquire(t.ctx, refused); !errors.Is(err, locker.ErrHeld) {
-		t.Errorf(Hygiene, "a key that is held: got %v, want ErrHeld", err)
+		t.Errorf(t.journal.classify(req.Key), "Acquire of a held key returned %v, want ErrHeld", err)
 	}
 	repeat(locker.Lease{Key: refused.Key, ID: refused.ID})
 	repeat(locker.Lease{Key: req.Key, ID: req.ID})
@@ -302,7 +317,7 @@ func releaseLostInBlip(t *trial) {
 		for j, name := range []string{"released", "neighbour"} {
 			lock, err := client.Acquire(t.ctx, t.key(fmt.Sprintf("%s, reset %t", name, resets[i])))
 			if err != nil {
-				t.Fatalf(Hygiene, "acquire: %v", err)
+				t.Fatalf(Liveness, "acquire: %v", err)
 			}
 			locks[j] = lock
 		}
@@ -312,10 +327,12 @@ func releaseLostInBlip(t *trial) {
 		net.Cut()
 		err := released.Release(t.ctx)
 		if took := time.Since(began); took > t.TTL/6+t.soon() {
-			t.Errorf(Hygiene, "Release on a link that is cut took %v, and its timeout is %v", took, t.TTL/6)
+			t.Errorf(Liveness, "Release during a partition took %v, but its timeout is %v", took, t.TTL/6)
 		}
 		if err == nil || errors.Is(err, locker.ErrLost) {
-			t.Errorf(Hygiene, "Release on a link that is cut got %v, want an unknown outcome", err)
+			t.Errorf(ifSucceeded(err, Hygiene),
+				"Release during a partition returned %v, want an error other than ErrLost",
+				err)
 		}
 		t.pass(time.Until(began.Add(t.TTL / 3)))
 		if resets[i] {
@@ -327,7 +344,7 @@ func releaseLostInBlip(t *trial) {
 		t.release(observer, next)
 		t.mustBeHeld(observer, neighbour.Key())
 		if err := neighbour.Release(t.ctx); err != nil {
-			t.Errorf(Hygiene, "the neighbour, which was renewed all the time: %v", err)
+			t.Errorf(Liveness, "releasing the client's other lock: %v", err)
 		}
 	})
 }

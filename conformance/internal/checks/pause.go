@@ -14,16 +14,15 @@ import (
 var clockChecks = []check{
 	{
 		name: "process-pause",
-		clause: "In a process that was stopped for longer than the TTL the very first Err tells the loss, before " +
-			"anything can be written.",
+		clause: "After a process is paused for longer than the TTL, its first Lock.Err reports the " +
+			"loss.",
 		needs: needProcess,
 		run:   processPause,
 	},
 	{
-		name: "suspend",
-		clause: "Elapsed time is the larger of the monotonic clock and the boot clock, so that a suspended " +
-			"machine wakes up without trust; the wall clock does not matter.",
-		run: suspend,
+		name:   "suspend",
+		clause: "Time spent suspended counts against a lease, and the wall clock does not affect it.",
+		run:    suspend,
 	},
 }
 
@@ -35,6 +34,7 @@ func processPause(t *trial) {
 	held := holder.acquire(key, t.TTL)
 
 	holder.stop()
+	t.journal.fault(0, "the holder's process is paused")
 	stopped := time.Now()
 	holder.send(command{Do: "err", Key: key}) // the first that it reads when it goes on
 	for time.Since(stopped) < t.TTL/2-t.slack {
@@ -43,21 +43,24 @@ func processPause(t *trial) {
 	}
 	next, granted := t.freeWithin(observer, key, stopped, t.freed())
 	if granted.Before(held.Deadline) {
-		t.Errorf(Hygiene, "granted to another %v before the deadline of the holder", held.Deadline.Sub(granted))
+		t.Errorf(Exclusion, "another client acquired the key %v before the holder's deadline",
+			held.Deadline.Sub(granted))
 	}
 	t.release(observer, next)
 	next = t.acquire(observer, key, ttl(4*t.TTL+4*time.Second))
 	if next.Token <= held.Token {
-		t.Errorf(Hygiene, "token %d follows %d", next.Token, held.Token)
+		t.Errorf(Fencing, "token %d is not greater than the previous token %d", next.Token, held.Token)
 	}
 
 	t.pass(time.Until(stopped.Add(t.TTL + time.Second)))
 	holder.resume()
 	if first := holder.answer(); !first.Lost {
-		t.Errorf(Hygiene, "the first Err after a pause of %v says %q, want a loss", time.Since(stopped), first.Error)
+		t.Errorf(Exclusion, "the first Lock.Err after a pause of %v returned %q, want ErrLost",
+			time.Since(stopped), first.Error)
 	}
 	if release := holder.do(command{Do: "release", Key: key}); !release.Lost {
-		t.Errorf(Hygiene, "Release after a pause of %v says %q, want a loss", time.Since(stopped), release.Error)
+		t.Errorf(Hygiene, "Release after a pause of %v returned %q, want ErrLost",
+			time.Since(stopped), release.Error)
 	}
 	t.mustBeHeld(other, key)
 	t.release(observer, next)
@@ -93,7 +96,7 @@ func suspend(t *trial) {
 	lock := t.hold(client, t.key("short"), locker.WithoutHeartbeat())
 	machine.suspend(t.TTL / 4)
 	if err := lock.Err(); err != nil {
-		t.Errorf(Hygiene, "after a suspend of a quarter of the TTL: %v", err)
+		t.Errorf(Liveness, "after a suspend of a quarter of the TTL: %v", err)
 	}
 
 	for _, long := range []struct {
@@ -109,7 +112,9 @@ func suspend(t *trial) {
 		machine.suspend(t.TTL + time.Second)
 		err := long.look(lock.Lock)
 		if lost := t.loss(context.Cause(lock.Context())); err == nil || lost.Reason != locker.ReasonExpired {
-			t.Errorf(Hygiene, "%s after a suspend of %v says %v, and the cause is %v", long.name, t.TTL+time.Second, err, lost)
+			t.Errorf(ifSucceeded(err, Exclusion),
+				"%s after a suspend of %v returned %v with cause %v, want an expired lock",
+				long.name, t.TTL+time.Second, err, lost)
 		}
 	}
 
@@ -118,10 +123,11 @@ func suspend(t *trial) {
 	lock = t.hold(client, t.key("wall"))
 	for what, at := range map[string]time.Time{"Lease.Start": lease.Start, "Lock.Deadline": lock.Deadline()} {
 		if !strings.Contains(at.String(), " m=") {
-			t.Errorf(Hygiene, "%s carries no monotonic reading: it would follow a step of the wall clock", what)
+			t.Errorf(Hygiene, "%s has no monotonic clock reading, so setting the wall clock would move it",
+				what)
 		}
 	}
 	if err := lock.Release(t.ctx); err != nil && !errors.Is(err, locker.ErrLost) {
-		t.Errorf(Hygiene, "release: %v", err)
+		t.Errorf(Liveness, "release: %v", err)
 	}
 }

@@ -10,24 +10,24 @@ import (
 var restartChecks = []check{
 	{
 		name: "server-pause",
-		clause: "The work is told before a server that stands still and goes on later can give the lock to " +
-			"somebody else; a shorter pause costs nothing.",
+		clause: "A lock survives a short server pause. In a long one, it is reported lost before " +
+			"another client can acquire it.",
 		needs: needPause,
 		hurts: true,
 		run:   serverPause,
 	},
 	{
 		name: "restart",
-		clause: "A server that is killed and comes back with its data is a short outage, or an eviction where " +
-			"EarlyFree says restart; tokens go on growing where Fencing says crash.",
+		clause: "Locks survive a server crash unless the backend declares EarlyFreeRestart. With " +
+			"FencingCrash, tokens keep increasing.",
 		needs: needCrash,
 		hurts: true,
 		run:   restart,
 	},
 	{
 		name: "restart-without-data",
-		clause: "When a server comes back without its data its locks are lost by their deadline; tokens go on " +
-			"growing where Fencing says crash.",
+		clause: "If the server loses its data, locks are reported lost by their deadline. With " +
+			"FencingCrash, tokens keep increasing.",
 		needs: needWipe,
 		hurts: true,
 		run:   restartWithoutData,
@@ -51,7 +51,7 @@ func serverPause(t *trial) {
 	pause(t.TTL + t.slack)
 	_, granted := t.takeOver(observer, lock, time.Now().Add(t.freed()))
 	if late := t.expired(lock, granted); late > t.slack {
-		t.Errorf(Hygiene, "told %v after the deadline, want %v at most", late, t.slack)
+		t.Errorf(Liveness, "the context was canceled %v after the deadline, want at most %v", late, t.slack)
 	}
 }
 
@@ -73,15 +73,18 @@ func restart(t *trial) {
 	if err := lock.Err(); err == nil {
 		observer, _ := t.open()
 		if err := t.answered(func() error { _, err := observer.Acquire(t.ctx, t.request(lock.Key(), noWait)); return err }); !errors.Is(err, locker.ErrHeld) {
-			t.Errorf(Hygiene, "the lock was renewed after the restart, and another who asks for it gets %v, want ErrHeld", err)
+			t.Errorf(t.journal.classify(lock.Key()),
+				"the lock was renewed after the restart, but another client's Acquire returned %v",
+				err)
 		}
 		if err := lock.Release(t.ctx); err != nil {
-			t.Errorf(Hygiene, "release after a restart: %v", err)
+			t.Errorf(Liveness, "release after a restart: %v", err)
 		}
 	} else {
 		t.endsAtDeadline(lock)
 		if t.caps.EarlyFree&locker.EarlyFreeRestart == 0 && down < long/3 {
-			t.Errorf(Hygiene, "a restart that took %v cost a lock with a TTL of %v: %v", down.Round(time.Millisecond), long, err)
+			t.Errorf(Liveness, "a restart that took %v lost a lock with a TTL of %v: %v",
+				down.Round(time.Millisecond), long, err)
 		}
 	}
 	t.grows(lock)
@@ -96,11 +99,14 @@ func (t *trial) notTakenBack(l locker.Locker, lease locker.Lease) {
 		return // it does; or the server is not ready before the lease is over
 	}
 	if next.Token <= lease.Token && t.caps.Fencing >= locker.FencingCrash {
-		t.Errorf(Hygiene, "token %d follows %d, although tokens survive a %v", next.Token, lease.Token, t.caps.Fencing)
+		t.Errorf(Fencing, "token %d is not greater than token %d, although Capabilities.Fencing is %q",
+			next.Token, lease.Token, t.caps.Fencing)
 	}
 	t.release(other, next)
 	if err := t.answered(func() error { _, err := l.Extend(t.ctx, lease); return err }); !errors.Is(err, locker.ErrLost) {
-		t.Errorf(Hygiene, "Extend of a lease that the server had forgotten, and granted to another: got %v, want ErrLost", err)
+		t.Errorf(ifSucceeded(err, Exclusion),
+			"Extend returned %v after the restarted server granted the key to another client",
+			err)
 	}
 	t.mustBeFree(other, lease.Key)
 }
@@ -119,12 +125,13 @@ func (t *trial) grows(lock *watched) {
 	again, _ := t.client()
 	next, err := again.Acquire(t.ctx, lock.Key())
 	if err != nil {
-		t.Fatalf(Hygiene, "acquire after a restart: %v", err)
+		t.Fatalf(Liveness, "acquire after a restart: %v", err)
 	}
 	if t.caps.Fencing >= locker.FencingCrash && next.Token() <= lock.Token() {
-		t.Errorf(Hygiene, "token %d follows %d, although tokens survive a %v", next.Token(), lock.Token(), t.caps.Fencing)
+		t.Errorf(Fencing, "token %d is not greater than token %d, although Capabilities.Fencing is %q",
+			next.Token(), lock.Token(), t.caps.Fencing)
 	}
 	if err := next.Release(t.ctx); err != nil {
-		t.Errorf(Hygiene, "release after a restart: %v", err)
+		t.Errorf(Liveness, "release after a restart: %v", err)
 	}
 }

@@ -2,6 +2,8 @@ package checks
 
 import (
 	"context"
+	"fmt"
+	"strings"
 	"sync"
 )
 
@@ -30,9 +32,24 @@ func Run[T TestingT[T]](t T, h Harness) {
 
 func runChecksAsTests[T TestingT[T]](t T, s *suite, checks []check) {
 	t.Helper()
+	var mu sync.Mutex
+	results := s.preflight(t.Context(), checks)
+	defer func() {
+		t.Helper()
+		t.Log(fmt.Sprintf("%d passed, %d failed, %d skipped\n%s", len(named(results, Passed)),
+			len(named(results, Failed)), len(named(results, Skipped)), Summarize(results)))
+	}()
+	if results != nil {
+		t.Error(results[0]) // Not in a subtest, which -run could filter out.
+		return
+	}
 	run := func(r check) {
 		t.Run(r.name, func(t T) {
-			switch result := s.run(t.Context(), r); result.Outcome {
+			result := s.run(t.Context(), r)
+			mu.Lock()
+			results = append(results, result)
+			mu.Unlock()
+			switch result.Outcome {
 			case Failed:
 				t.Error(result)
 			case Skipped:
@@ -54,3 +71,27 @@ func runChecksAsTests[T TestingT[T]](t T, s *suite, checks []check) {
 
 // working is held by the one suite of this test program that keeps the processors busy. Others may hurt their servers meanwhile.
 var working sync.Mutex
+
+// Check implements conformance.Check.
+func Check(ctx context.Context, h Harness, report func(Result)) error {
+	s, err := newSuite(ctx, h)
+	if err != nil {
+		return err
+	}
+	checks := allChecks()
+	results := s.preflight(ctx, checks)
+	for _, r := range results {
+		report(r)
+	}
+	if results == nil {
+		s.runChecks(ctx, checks, func(r Result) {
+			results = append(results, r)
+			report(r)
+		})
+	}
+	if failed := named(results, Failed); len(failed) > 0 {
+		return fmt.Errorf("conformance: %d of %d checks failed: %s\n%s",
+			len(failed), len(checks), strings.Join(failed, ", "), Summarize(results))
+	}
+	return ctx.Err()
+}

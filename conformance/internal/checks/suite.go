@@ -65,10 +65,9 @@ func (h Harness) missing(needs need) []string {
 		{needProcess, "Process", h.Process == nil},
 		{needLeftovers, "Leftovers", h.Leftovers == nil},
 		{needEndWait, "EndWait", h.EndWait == nil},
-		{needCluster, "Cluster of three members that can be paused and killed", !h.Cluster.complete()},
+		{needCluster, "Cluster.Members", !h.Cluster.complete()},
 		{needLeader, "Cluster.Leader", h.Cluster.Leader == nil},
 		{needMoveLeader, "Cluster.MoveLeader", h.Cluster.MoveLeader == nil},
-		{needMajority, "Cluster whose members grant locks only together", h.Cluster.Asynchronous},
 		{needIsolate, "Cluster.Isolate and Cluster.Rejoin", h.Cluster.Isolate == nil || h.Cluster.Rejoin == nil},
 	} {
 		if needs&part.need != 0 && part.absent {
@@ -76,62 +75,6 @@ func (h Harness) missing(needs need) []string {
 		}
 	}
 	return names
-}
-
-// Outcome of a check.
-type Outcome uint8
-
-// The outcomes, from good to bad.
-const (
-	Passed Outcome = iota
-	Skipped
-	Failed
-)
-
-// String is the outcome in lower case.
-func (o Outcome) String() string {
-	return [...]string{"passed", "skipped", "failed"}[o]
-}
-
-// Result tells how a check ended.
-type Result struct {
-	Name    string // its name
-	Clause  string // of the contract
-	Source  string // file and line of the check
-	Outcome Outcome
-	Seen    string // what failed, why it was skipped, what it logged
-	Took    time.Duration
-}
-
-// String is the report that a reader of a failed test gets.
-func (r Result) String() string {
-	seen := strings.ReplaceAll(strings.TrimRight(r.Seen, "\n"), "\n", "\n\t")
-	if r.Outcome != Failed {
-		return fmt.Sprintf("%s %v: %s", r.Name, r.Outcome, seen)
-	}
-	return fmt.Sprintf("%s failed after %v\n\tclause: %s\n\tsource: %s\n\tseen:   %s",
-		r.Name, r.Took.Round(time.Millisecond), r.Clause, r.Source, seen)
-}
-
-// Check runs every check and reports each result as it comes, one at a time. The error names the checks that failed, or
-// says why the suite could not start.
-func Check(ctx context.Context, h Harness, report func(Result)) error {
-	s, err := newSuite(ctx, h)
-	if err != nil {
-		return err
-	}
-	var failed []string
-	checks := allChecks()
-	s.runChecks(ctx, checks, func(r Result) {
-		if r.Outcome == Failed {
-			failed = append(failed, r.Name)
-		}
-		report(r)
-	})
-	if len(failed) > 0 {
-		return fmt.Errorf("conformance: %d of %d checks failed: %s", len(failed), len(checks), strings.Join(failed, ", "))
-	}
-	return ctx.Err()
 }
 
 // atOnce is how many checks run at the same time unless the harness says otherwise: they spend their time in waiting, not
@@ -180,9 +123,12 @@ func hurt(checks []check, run func(check)) {
 type suite struct {
 	Harness
 	caps  locker.Capabilities
-	rtt   time.Duration        // one call on an idle link
-	slack time.Duration        // how late the scheduler of this machine may be
-	ahead func() time.Duration // wallAhead, but in tests
+	rtt   time.Duration                     // one call on an idle link
+	slack time.Duration                     // how late the scheduler of this machine may be
+	ahead func() time.Duration              // wallAhead, but in tests
+	late  func(due time.Time) time.Duration // time.Since, except in tests
+
+	reported sync.Map // for each common problem, the name of the check that described it
 }
 
 // slack is how late the scheduler of this machine may be.
@@ -204,7 +150,7 @@ func newSuite(ctx context.Context, h Harness) (_ *suite, err error) {
 	if h.AtOnce <= 0 {
 		h.AtOnce = atOnce
 	}
-	s := &suite{Harness: h, slack: slack(), ahead: wallAhead}
+	s := &suite{Harness: h, slack: slack(), ahead: wallAhead, late: time.Since}
 	ctx, cancel := context.WithTimeout(ctx, s.watchdog())
 	defer cancel()
 	net := faultnet.NewNetwork()
@@ -250,11 +196,15 @@ func (s *suite) runChecks(ctx context.Context, checks []check, report func(Resul
 
 // once runs one check, under a watchdog, and then looks for what it left behind.
 func (s *suite) once(ctx context.Context, r check) Result {
-	began := time.Now()
-	t := &trial{suite: s, check: r, id: strings.ToLower(rand.Text()[:10])}
+	t := &trial{began: time.Now(), suite: s, check: r, id: strings.ToLower(rand.Text()[:10])}
 	if missing := s.missing(r.needs); len(missing) > 0 {
-		t.record(Skipped, "the harness has no %s", strings.Join(missing, ", no "))
-		return t.result(began)
+		t.lacks(missing...)
+		t.record(Skipped, "needs Harness.%s", strings.Join(missing, ", "))
+		return t.result()
+	}
+	if r.needs&needMajority != 0 && s.Cluster.Asynchronous {
+		t.record(Skipped, "an asynchronous cluster does not need a majority")
+		return t.result()
 	}
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
@@ -270,18 +220,18 @@ func (s *suite) once(ctx context.Context, r check) Result {
 		r.run(t)
 	}()
 	if !t.wait(done, s.watchdog()) {
-		t.Errorf(Hygiene, "watchdog: still running after %v\n%s", s.watchdog(), goroutinesOf(t.id))
+		t.Errorf(Liveness, "watchdog: still running after %v\n%s", s.watchdog(), goroutinesOf(t.id))
 		t.heal()
 		cancel(errWatchdog)
 		if !t.wait(done, 100*s.slack) {
-			t.Errorf(Hygiene, "watchdog: did not end when its context did; abandoned\n%s", goroutinesOf(t.id))
-			return t.result(began)
+			t.Errorf(Liveness, "watchdog: did not end when its context did; abandoned\n%s", goroutinesOf(t.id))
+			return t.result()
 		}
 	}
 	if left := leaked(t.id, 20*s.slack); left != "" {
-		t.Errorf(Hygiene, "goroutines are left:\n%s", left)
+		t.commonErrorf(Hygiene, "goroutines are left after Close", "\n%s", left)
 	}
-	return t.result(began)
+	return t.result()
 }
 
 var errWatchdog = errors.New("conformance: the check hangs")
@@ -307,16 +257,6 @@ func (t *trial) wait(done <-chan struct{}, d time.Duration) bool {
 func (t *trial) recovered() {
 	if p := recover(); p != nil {
 		t.Errorf(Hygiene, "panic: %v\n%s", p, debug.Stack())
-	}
-}
-
-// result is what the trial has seen so far.
-func (t *trial) result(began time.Time) Result {
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	return Result{
-		Name: t.check.name, Clause: t.check.clause, Source: source(t.check),
-		Outcome: t.outcome, Seen: t.seen.String(), Took: time.Since(began),
 	}
 }
 

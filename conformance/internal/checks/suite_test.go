@@ -89,7 +89,7 @@ func TestSkipSaysWhy(t *testing.T) {
 	saw(t, runOne(t, func(t *trial) { t.Errorf(Hygiene, "bad"); t.Skipf("no reason") }), Failed, "bad")
 	s := newTestSuite(t, memory())
 	r := s.run(t.Context(), check{needs: needCrash | needProcess | needExpire, run: func(*trial) { panic("run") }})
-	saw(t, r, Skipped, "the harness has no Expire, no Server.Crash, no Process")
+	saw(t, r, Skipped, "needs Harness.Expire, Server.Crash, Process")
 }
 
 func TestWatchdogNamesAHang(t *testing.T) {
@@ -171,9 +171,9 @@ func TestTrialHelpersSeeWhatTheyClaim(t *testing.T) {
 			t.acquire(l, key)
 			t.freeWithin(l, key, time.Now(), t.TTL/5)
 		},
-		"which is free":  func(t *trial, l locker.Locker, key string) { t.acquire(l, key); t.acquire(l, key) },
-		"which is held":  func(t *trial, l locker.Locker, key string) { t.release(l, locker.Lease{Key: key, ID: "x", Token: 1}) },
-		"not true: ever": func(t *trial, _ locker.Locker, _ string) { t.eventually(0, "ever", func() bool { return false }) },
+		"the free key":       func(t *trial, l locker.Locker, key string) { t.acquire(l, key); t.acquire(l, key) },
+		"the held key":       func(t *trial, l locker.Locker, key string) { t.release(l, locker.Lease{Key: key, ID: "x", Token: 1}) },
+		"waiting until ever": func(t *trial, _ locker.Locker, _ string) { t.eventually(0, "ever", func() bool { return false }) },
 		"the harness's Expire: no": func(t *trial, _ locker.Locker, _ string) {
 			t.Expire = func(context.Context, locker.Lease) error { return errors.New("no") }
 			t.expire(locker.Lease{})

@@ -6,9 +6,7 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
-	"runtime"
 	"runtime/pprof"
-	"strings"
 	"sync"
 	"time"
 
@@ -33,7 +31,7 @@ import (
 //			key := t.key("")
 //			lease := t.acquire(a, key)
 //			if _, err := b.Acquire(t.ctx, t.request(key, noWait)); !errors.Is(err, locker.ErrHeld) {
-//				t.Fatalf(Hygiene, "the second request got %v, want ErrHeld", err)
+//				t.Fatalf(t.journal.classify(key), "the second request got %v, want ErrHeld", err)
 //			}
 //			...
 //		},
@@ -44,59 +42,15 @@ type trial struct {
 	id    string
 	ctx   context.Context // ends when the check's function has returned, and when its watchdog barks
 
+	began   time.Time
+	journal journal
+
 	mu       sync.Mutex
-	seen     strings.Builder
-	outcome  Outcome // the worst so far
+	findings findings
 	cleanups []func()
 	networks []*Network
 	warmed   sync.Map // the *Networks on which a Locker has its connections
 	spawned  sync.WaitGroup
-}
-
-// Errorf records a failure; the check goes on.
-func (t *trial) Errorf(class Class, format string, args ...any) { t.record(Failed, format, args...) }
-
-// Fatalf records a failure and ends the goroutine that calls it.
-func (t *trial) Fatalf(class Class, format string, args ...any) {
-	t.record(Failed, format, args...)
-	runtime.Goexit()
-}
-
-// Skipf says why the check makes no sense here, and ends the goroutine that calls it.
-func (t *trial) Skipf(format string, args ...any) {
-	t.record(Skipped, format, args...)
-	runtime.Goexit()
-}
-
-// Logf records something worth reading.
-func (t *trial) Logf(format string, args ...any) { t.record(Passed, format, args...) }
-
-func (t *trial) record(outcome Outcome, format string, args ...any) {
-	where := callers()
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	t.outcome = max(t.outcome, outcome)
-	fmt.Fprintf(&t.seen, "%s%s\n", where, fmt.Sprintf(format, args...))
-}
-
-// callers names the lines of the check, and of the helpers in the checks' files, that lead to the present call.
-func callers() string {
-	var pcs [32]uintptr
-	frames := runtime.CallersFrames(pcs[:runtime.Callers(4, pcs[:])])
-	var lines []string
-	for {
-		frame, more := frames.Next()
-		if file := filepath.Base(frame.File); strings.Contains(frame.Function, "/checks.") && !strings.HasPrefix(file, "trial") && file != "suite.go" {
-			lines = append(lines, fmt.Sprintf("%s:%d", file, frame.Line))
-		}
-		if !more {
-			break
-		}
-	}
-	if len(lines) == 0 {
-		return ""
-	}
-	return strings.Join(lines, " < ") + ": "
 }
 
 // cleanup calls f after the check, before what was registered earlier.
@@ -158,11 +112,15 @@ func (t *trial) artifact(name string) string {
 
 // expire makes the server forget a lease, for checks with needExpire.
 func (t *trial) expire(lease locker.Lease) {
+	t.journal.revoke(lease.Key)
 	t.outside("Expire", func(ctx context.Context) error { return t.Expire(ctx, lease) })
 }
 
 // outside calls a function of the harness, such as t.Server.Crash. The goroutines that it starts are not the check's.
 func (t *trial) outside(what string, f func(context.Context) error) {
+	if t.check.hurts {
+		t.journal.fault(0, "the suite calls "+what)
+	}
 	pprof.SetGoroutineLabels(context.Background())
 	defer pprof.SetGoroutineLabels(t.ctx)
 	if err := f(t.ctx); err != nil {
@@ -178,7 +136,7 @@ func (t *trial) network() *Network {
 	t.mu.Unlock()
 	t.cleanup(func() {
 		if !poll(20*t.slack, func() bool { return net.Stats().Open == 0 }) {
-			t.Errorf(Hygiene, "%d connections are open after Close", net.Stats().Open)
+			t.commonErrorf(Hygiene, "connection leak", "%d connections are open after Close", net.Stats().Open)
 		}
 		if err := net.Close(); err != nil {
 			t.Errorf(Hygiene, "closing a Network after the check: %v", err)
@@ -188,18 +146,21 @@ func (t *trial) network() *Network {
 }
 
 // open makes a Locker on a link of its own, as another process would.
-func (t *trial) open() (locker.Locker, *Network) {
+func (t *trial) open() (locker.Locker, *Network) { return t.openWith(t.Open) }
+
+func (t *trial) openWith(open Opener) (locker.Locker, *Network) {
 	net := t.network()
-	l, err := t.Open(t.ctx, net)
+	l, err := open(t.ctx, net)
 	if err != nil {
-		t.Fatalf(Hygiene, "open: %v", err)
+		t.Fatalf(Liveness, "open: %v", err)
 	}
 	t.cleanup(func() {
 		if err := l.Close(); err != nil {
-			t.Errorf(Hygiene, "closing a Locker after the check: %v", err)
+			t.commonErrorf(Hygiene, "Close failed", "%v", err)
 		}
 	})
-	return l, net
+	client := t.journal.newClient()
+	return &recorder{Locker: l, journal: &t.journal, client: client}, net
 }
 
 // client makes a Client over a Locker of its own, with the suite's TTL unless opts say otherwise.
@@ -216,7 +177,7 @@ func (t *trial) clientOf(l locker.Locker, opts ...locker.Option) *locker.Client 
 	}
 	t.cleanup(func() {
 		if err := client.Close(); err != nil {
-			t.Errorf(Hygiene, "closing a Client after the check: %v", err)
+			t.Errorf(Liveness, "closing a Client after the check: %v", err)
 		}
 	})
 	return client
@@ -249,7 +210,7 @@ func (t *trial) acquire(l locker.Locker, key string, change ...func(*locker.Requ
 	req := t.request(key, append(change, noWait)...)
 	lease, err := l.Acquire(t.ctx, req)
 	if err != nil {
-		t.Fatalf(Hygiene, "acquire %q, which is free: %v", key, err)
+		t.Fatalf(Liveness, "acquiring the free key %q: %v", key, err)
 	}
 	t.answers(req, lease)
 	return lease
@@ -257,29 +218,38 @@ func (t *trial) acquire(l locker.Locker, key string, change ...func(*locker.Requ
 
 // answers fails the check if a grant is not one of the request, or counts from the future.
 func (t *trial) answers(req locker.Request, lease locker.Lease) {
-	if lease.Key != req.Key || lease.ID != req.ID || lease.Holder != req.Holder || lease.Token == 0 || lease.TTL < req.TTL || lease.Start.After(time.Now()) {
-		t.Errorf(Hygiene, "the request %+v was granted as %+v", req, lease)
+	switch {
+	case lease.Token == 0:
+		t.commonErrorf(Fencing, "Acquire returned the invalid token 0", "key %q", req.Key)
+	case lease.Key != req.Key || lease.ID != req.ID || lease.Holder != req.Holder:
+		t.commonErrorf(Hygiene, "the lease's Key, ID or Holder differs from the request's", "got %q, want %q",
+			[]string{lease.Key, lease.ID, lease.Holder}, []string{req.Key, req.ID, req.Holder})
+	case lease.TTL < req.TTL:
+		t.commonErrorf(Hygiene, "Lease.TTL is too short", "got %v, want at least %v", lease.TTL, req.TTL)
+	case lease.Start.IsZero() || lease.Start.After(time.Now()):
+		t.commonErrorf(Hygiene, "Lease.Start is unset or in the future", "%v", lease.Start)
 	}
 }
 
 // wrapped fails the check if an error that is none of the contract's facts does not tell the call in an *Error.
 func (t *trial) wrapped(err error) {
 	if wrapper, ok := errors.AsType[*locker.Error](err); !ok || wrapper.Op == "" || wrapper.Backend == "" {
-		t.Errorf(Hygiene, "%v (%T) is no *locker.Error that names the call and the backend", err, err)
+		t.commonErrorf(Hygiene, "an error is not a *locker.Error with Op and Backend", "%v (%T)", err, err)
 	}
 }
 
 // release gives up a lease that must still be held, or fails the check.
 func (t *trial) release(l locker.Locker, lease locker.Lease) {
 	if err := l.Release(t.ctx, lease); err != nil {
-		t.Errorf(Hygiene, "release %q, which is held: %v", lease.Key, err)
+		t.Errorf(Liveness, "releasing the held key %q: %v", lease.Key, err)
 	}
 }
 
 // mustBeHeld fails the check if the observer can have the key.
 func (t *trial) mustBeHeld(observer locker.Locker, key string) {
 	if lease, held := t.try(observer, key); !held {
-		t.Errorf(Hygiene, "%q is free (granted with token %d), but should be held", key, lease.Token)
+		t.Errorf(t.journal.classify(key), "%q should be held, but another client acquired it with token %d",
+			key, lease.Token)
 		t.release(observer, lease)
 	}
 }
@@ -293,7 +263,7 @@ func (t *trial) mustBeFree(observer locker.Locker, key string) {
 		err = nil
 	}
 	if err != nil {
-		t.Errorf(Hygiene, "%q should be free: %v", key, err)
+		t.Errorf(Liveness, "%q should be free: %v", key, err)
 		return
 	}
 	t.release(observer, lease)
@@ -310,7 +280,8 @@ func (t *trial) freeWithin(
 		granted = time.Now()
 		return !held
 	}) {
-		t.Fatalf(Hygiene, "%q is still held after %v; the limit is %v", key, time.Since(since).Round(time.Millisecond), d)
+		t.Fatalf(Liveness, "%q is still held after %v; the limit is %v",
+			key, time.Since(since).Round(time.Millisecond), d)
 	}
 	return lease, granted
 }
@@ -319,7 +290,7 @@ func (t *trial) freeWithin(
 func (t *trial) try(l locker.Locker, key string, change ...func(*locker.Request)) (lease locker.Lease, held bool) {
 	lease, err := l.Acquire(t.ctx, t.request(key, append(change, noWait)...))
 	if err != nil && !errors.Is(err, locker.ErrHeld) {
-		t.Fatalf(Hygiene, "asking once for %q: %v", key, err)
+		t.Fatalf(Liveness, "acquiring %q with NoWait: %v", key, err)
 	}
 	return lease, err != nil
 }
@@ -340,7 +311,7 @@ func (t *trial) timeout(d time.Duration) (context.Context, context.CancelFunc) {
 // eventually polls until cond is true, and fails the check if it is not within d.
 func (t *trial) eventually(d time.Duration, what string, cond func() bool) {
 	if !poll(d, cond) {
-		t.Fatalf(Hygiene, "after %v still not true: %s", d, what)
+		t.Fatalf(Liveness, "timed out after %v waiting until %s", d, what)
 	}
 }
 
@@ -351,7 +322,7 @@ func (t *trial) pass(d time.Duration) {
 	select {
 	case <-timer.C:
 	case <-t.ctx.Done():
-		t.Fatalf(Hygiene, "the check was ended: %v", context.Cause(t.ctx))
+		t.Fatalf(Liveness, "the check was interrupted: %v", context.Cause(t.ctx))
 	}
 }
 

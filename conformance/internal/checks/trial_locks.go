@@ -84,7 +84,7 @@ func watch(ctx context.Context, lock *locker.Lock) *watched {
 func (t *trial) hold(client *locker.Client, key string, opts ...locker.Option) *watched {
 	lock, err := client.Acquire(t.ctx, key, append(opts, locker.WithNoWait())...)
 	if err != nil {
-		t.Fatalf(Hygiene, "a Client acquires %q, which is free: %v", key, err)
+		t.Fatalf(Liveness, "Client.Acquire of the free key %q: %v", key, err)
 	}
 	return watch(lock.Context(), lock)
 }
@@ -95,7 +95,8 @@ func (t *trial) endsBy(lock *watched, then time.Time) locker.Reason {
 	if !t.wait(lock.ended, time.Until(then)) {
 		late := time.Since(then)
 		if late < t.slack/10 || !t.wait(lock.ended, t.slack) {
-			t.Fatalf(Hygiene, "the context of the holder of %q has not ended by the limit; Err says: %v", lock.Key(), lock.Err())
+			t.Fatalf(Liveness, "the context of lock %q was not canceled in time; Lock.Err is %v",
+				lock.Key(), lock.Err())
 		}
 	}
 	return t.loss(lock.Err()).Reason
@@ -112,7 +113,7 @@ func (t *trial) endsAtDeadline(lock *watched) locker.Reason {
 func (t *trial) loss(err error) *locker.LostError {
 	lost, ok := errors.AsType[*locker.LostError](err)
 	if !ok {
-		t.Fatalf(Hygiene, "the holder was told %v, want a *LostError", err)
+		t.Fatalf(Liveness, "the lock ended with %v, want a *LostError", err)
 	}
 	return lost
 }
@@ -129,9 +130,9 @@ func (t *trial) takeOver(observer locker.Locker, lock *watched, then time.Time, 
 		case err == nil:
 			return lease, granted
 		case !errors.Is(err, locker.ErrHeld):
-			t.Fatalf(Hygiene, "asking once for %q: %v", lock.Key(), err)
+			t.Fatalf(Liveness, "acquiring %q with NoWait: %v", lock.Key(), err)
 		case asked.After(then):
-			t.Fatalf(Hygiene, "%q is still held %v after the limit", lock.Key(), asked.Sub(then))
+			t.Fatalf(Liveness, "%q is still held %v after it should have expired", lock.Key(), asked.Sub(then))
 		}
 		t.pass(max(t.TTL/200, min(t.TTL/10, time.Until(lock.Deadline())/2)))
 	}
@@ -140,7 +141,7 @@ func (t *trial) takeOver(observer locker.Locker, lock *watched, then time.Time, 
 // trusted fails the check if somebody else was granted the key of a lock before its holder's deadline.
 func (t *trial) trusted(lock *watched, granted time.Time) {
 	if early := lock.Deadline().Sub(granted); early > 0 {
-		t.Errorf(Hygiene, "%q was granted to another %v before the deadline of its holder", lock.Key(), early)
+		t.Errorf(Exclusion, "another client acquired %q %v before the holder's deadline", lock.Key(), early)
 	}
 }
 
@@ -150,7 +151,7 @@ func (t *trial) knew(lock *watched, granted time.Time) {
 	err := lock.Err()
 	t.trusted(lock, granted)
 	if err == nil {
-		t.Errorf(Hygiene, "%q was granted to another while Err of its holder is nil", lock.Key())
+		t.Errorf(Exclusion, "another client acquired %q while the holder's Lock.Err was nil", lock.Key())
 	}
 }
 
@@ -160,7 +161,7 @@ func (t *trial) knew(lock *watched, granted time.Time) {
 func (t *trial) expired(lock *watched, granted time.Time) (late time.Duration) {
 	t.trusted(lock, granted)
 	if reason := t.endsBy(lock, granted.Add(t.TTL)); reason != locker.ReasonExpired {
-		t.Errorf(Hygiene, "the holder of %q was told %v, want %v", lock.Key(), reason, locker.ReasonExpired)
+		t.Errorf(Liveness, "lock %q ended with reason %q, want %q", lock.Key(), reason, locker.ReasonExpired)
 	}
 	return lock.at.Sub(lock.Deadline())
 }
@@ -171,6 +172,7 @@ func (t *trial) expired(lock *watched, granted time.Time) (late time.Duration) {
 func (t *trial) inTime(late []time.Duration) {
 	slices.Sort(late)
 	if quartile := late[len(late)/4]; quartile > t.slack {
-		t.Errorf(Hygiene, "three quarters of the contexts ended %v or more after the deadline, want %v at most", quartile, t.slack)
+		t.Errorf(Liveness, "three quarters of the contexts ended %v or more after the deadline, want at most %v",
+			quartile, t.slack)
 	}
 }

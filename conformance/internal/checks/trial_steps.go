@@ -39,13 +39,6 @@ func (t *trial) parallel(n int, f func(i int)) {
 	}
 }
 
-// failed is true once the check has failed.
-func (t *trial) failed() bool {
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	return t.outcome == Failed
-}
-
 // promptly fails the check if what f measures takes longer than limit three times in a check: a busy machine may be late
 // once, and a slow backend is late every time.
 func (t *trial) promptly(what string, limit time.Duration, f func(try int) time.Duration) {
@@ -56,12 +49,12 @@ func (t *trial) promptly(what string, limit time.Duration, f func(try int) time.
 			return
 		}
 	}
-	t.Errorf(Hygiene, "%s took %v; the limit is %v", what, took, limit)
+	t.Errorf(Liveness, "%s took %v; the limit is %v", what, took, limit)
 }
 
 // answered repeats a call until its outcome is known: after a reset each connection of a pool may fail once.
 func (t *trial) answered(call func() error) (err error) {
-	t.eventually(t.TTL+t.slack, "the call is answered", func() bool {
+	t.eventually(t.TTL+t.slack, "the call gets a reply", func() bool {
 		err = call()
 		return known(err)
 	})
@@ -80,7 +73,7 @@ func receive[T any](t *trial, from <-chan T, within time.Duration, what string) 
 	select {
 	case got = <-from:
 	case <-timer.C:
-		t.Fatalf(Hygiene, "%s: not within %v", what, within)
+		t.Fatalf(Liveness, "%s: not within %v", what, within)
 	}
 	return got
 }
@@ -97,7 +90,8 @@ func (t *trial) expiresBy(observer locker.Locker, lease locker.Lease, limit time
 	for left := early(lease, time.Now()); left > 0; left = early(lease, time.Now()) {
 		if got, held := t.try(observer, lease.Key); !held {
 			if left := early(lease, time.Now()); left > 0 {
-				t.Errorf(Hygiene, "%q is free (granted with token %d) %v before its TTL of %v is over", lease.Key, got.Token, left, lease.TTL)
+				t.Errorf(Exclusion, "another client acquired %q (token %d) %v before its TTL of %v ended",
+					lease.Key, got.Token, left, lease.TTL)
 			}
 			t.release(observer, got)
 			return
@@ -116,7 +110,7 @@ func (t *trial) inspect(observer locker.Locker, key string) locker.Holding {
 	}
 	holding, err := inspector.Inspect(t.ctx, key)
 	if err != nil && !errors.Is(err, errors.ErrUnsupported) {
-		t.Fatalf(Hygiene, "inspect %q: %v", key, err)
+		t.Fatalf(Liveness, "inspect %q: %v", key, err)
 	} else if err != nil {
 		holding = locker.Holding{Key: key, Waiters: -1}
 	}
@@ -177,7 +171,7 @@ func (t *trial) withdrawn(observer locker.Locker, key string) {
 	lease, _ := t.freeWithin(observer, key, time.Now(), t.soon())
 	t.release(observer, lease)
 	if waiters := t.inspect(observer, key).Waiters; waiters > 0 {
-		t.Errorf(Hygiene, "%d requests for %q wait still: all are over", waiters, key)
+		t.Errorf(Liveness, "%d finished requests for %q are still queued", waiters, key)
 	}
 }
 
@@ -194,10 +188,11 @@ func (t *trial) isHeld(observer locker.Locker, key string) bool {
 func (t *trial) undisturbed(l locker.Locker, lease locker.Lease) {
 	t.mustBeHeld(l, lease.Key)
 	if holding := t.inspect(l, lease.Key); holding.Token != 0 && holding.Token != lease.Token || holding.Remaining > lease.TTL {
-		t.Errorf(Hygiene, "%q was granted with token %d and a TTL of %v, but the server has %+v", lease.Key, lease.Token, lease.TTL, holding)
+		t.Errorf(Liveness, "%q was granted with token %d and a TTL of %v, but the server has %+v",
+			lease.Key, lease.Token, lease.TTL, holding)
 	}
 	if _, err := l.Extend(t.ctx, lease); err != nil {
-		t.Errorf(Hygiene, "extending the lock of %q, which is held: %v", lease.Key, err)
+		t.Errorf(Liveness, "extending the held key %q: %v", lease.Key, err)
 	}
 	t.release(l, lease)
 }

@@ -2,6 +2,7 @@ package checks
 
 import (
 	"cmp"
+	"context"
 	"math/rand/v2"
 	"slices"
 	"strconv"
@@ -15,36 +16,37 @@ import (
 var waitingChecks = []check{
 	{
 		name:   "handover",
-		clause: "Where Capabilities.Notifies, a release wakes the next waiter at once.",
+		clause: "With Capabilities.Notifies, a release wakes the next waiter immediately.",
 		alone:  true,
 		run:    handover,
 	},
 	{
 		name:   "lost-wakeup",
-		clause: "A wake-up that is lost delays the waiter by no more than Capabilities.Fallback.",
+		clause: "A lost notification delays a waiter by at most Capabilities.Fallback.",
 		run:    lostWakeup,
 	},
 	{
-		name:   "vanished-holder",
-		clause: "A waiter gets the lock of a holder that has vanished when its TTL is over, and not before.",
-		run:    vanishedHolder,
+		name: "vanished-holder",
+		clause: "A waiter acquires the lock of a partitioned holder when its TTL ends, and not " +
+			"before.",
+		run: vanishedHolder,
 	},
 	{
 		name: "fair",
-		clause: "Where Capabilities.Fair, clients are granted a key in the order in which they began to wait; elsewhere " +
-			"nobody starves.",
+		clause: "With Capabilities.Fair, waiters are served in order of arrival. Without it, no " +
+			"waiter starves.",
 		alone: true, // a waiter that a busy machine keeps from answering may lose its place
 		run:   fair,
 	},
 	{
 		name: "one-remote-waiter",
-		clause: "Of all goroutines of a Client that want a key one waits at the server; they are served in the order of " +
-			"their calls.",
+		clause: "Only one of a Client's goroutines waits for a key at the server. They are served in " +
+			"order.",
 		run: oneRemoteWaiter,
 	},
 	{
 		name:   "small-pool",
-		clause: "Waiters never use up the connections that a held lock needs for its heartbeat.",
+		clause: "Waiters never exhaust the connections needed to renew a held lock.",
 		long:   true,
 		run:    smallPool,
 	},
@@ -69,7 +71,7 @@ func (t *trial) queueUp(
 		case err == nil:
 			got <- grant{lease, at}
 		case t.ctx.Err() == nil:
-			t.Errorf(Hygiene, "waiting for %q: %v", key, err)
+			t.Errorf(Liveness, "waiting for %q: %v", key, err)
 		}
 	})
 	t.waiting(observer, key, n, before)
@@ -79,7 +81,7 @@ func (t *trial) queueUp(
 func handover(t *trial) {
 	const handovers, rounds = 50, 3
 	if !t.caps.Notifies {
-		t.Skipf("the backend says that it does not notify")
+		t.Skipf("Capabilities.Notifies is false")
 	}
 	holder, holderNet := t.open()
 	next, nextNet := t.open()
@@ -112,16 +114,16 @@ func handover(t *trial) {
 		if took[handovers/2] <= usual && took[handovers-2] <= most {
 			return
 		}
-		t.Logf("half of %d handovers took %v or more, and two %v or more; beside calls of %v the most is %v and %v",
+		t.Logf("%d handoffs: median %v, second slowest %v; a plain call takes %v, so the limits are %v and %v",
 			handovers, took[handovers/2], took[handovers-2], calls[handovers/2], usual, most)
 	}
-	t.Errorf(Hygiene, "handovers were too slow %d times", rounds)
+	t.Errorf(Liveness, "handoffs were too slow in all %d rounds", rounds)
 }
 
 func lostWakeup(t *trial) {
 	const label = "notify"
 	if !t.caps.Notifies {
-		t.Skipf("the backend says that it does not notify")
+		t.Skipf("Capabilities.Notifies is false")
 	}
 	t.parallel(2, func(i int) {
 		a, _ := t.open()
@@ -131,7 +133,7 @@ func lostWakeup(t *trial) {
 		lease := t.acquire(a, key, ttl(long))
 		granted := t.queueUp(b, net, observer, key, 1, modest(i))
 		if !poll(t.soon(), func() bool { return net.Has(label) }) {
-			t.Skipf("no connection of a waiter has the label %q: wake-ups cannot be lost alone", label)
+			t.Skipf("no connection has the label %q; see Network.LabelBy", label)
 		}
 		net.Cut(label)
 		t.release(a, lease)
@@ -149,7 +151,8 @@ func vanishedHolder(t *trial) {
 	net.Cut()
 	g := receive(t, granted, time.Until(lease.Start.Add(t.freed())), "a waiter gets the key of a holder that has vanished")
 	if early := early(lease, g.at); early > 0 {
-		t.Errorf(Hygiene, "the waiter got the key %v before the TTL of %v was over", early, lease.TTL)
+		t.Errorf(Exclusion, "the waiter acquired the key %v before the holder's TTL of %v ended",
+			early, lease.TTL)
 	}
 }
 
@@ -180,7 +183,8 @@ func fair(t *trial) {
 	for served.Load() < waiters && !t.failed() && sometimes(t.ctx, 0, time.Millisecond) {
 		if lease, held := t.try(observer, key); !held {
 			if n := served.Load(); n < waiters {
-				t.Errorf(Hygiene, "a request with NoWait was granted the key while %d others waited", waiters-n)
+				t.Errorf(Liveness, "a request with NoWait was granted the key while %d others waited",
+					waiters-n)
 			}
 			t.release(observer, lease)
 		}
@@ -188,7 +192,8 @@ func fair(t *trial) {
 	t.spawned.Wait()
 	for n := 1; n < waiters; n++ {
 		if tokens[n] <= tokens[n-1] {
-			t.Fatalf(Hygiene, "the tokens of the waiters, in the order in which they began to wait: %d", tokens)
+			t.Fatalf(Liveness, "waiters were served out of order; their tokens, in order of arrival: %d",
+				tokens)
 		}
 	}
 }
@@ -210,11 +215,11 @@ func nobodyStarves(t *trial) {
 			for grants.Load() < 2*most {
 				lease, err := l.Acquire(t.ctx, t.request(key))
 				if err != nil {
-					t.Fatalf(Hygiene, "client %d: %v", i+1, err)
+					t.Fatalf(Liveness, "client %d: %v", i+1, err)
 				}
 				now := grants.Add(1)
 				if others := now - last - 1; others > most {
-					t.Errorf(Hygiene, "client %d waited while others got the key %d times", i+1, others)
+					t.Errorf(Liveness, "client %d waited while others got the key %d times", i+1, others)
 				}
 				last = now
 				t.pass(rand.N(moment))
@@ -234,12 +239,12 @@ func oneRemoteWaiter(t *trial) {
 	key := t.key("")
 	lock, err := holder.Acquire(t.ctx, key)
 	if err != nil {
-		t.Fatalf(Hygiene, "acquire %q, which is free: %v", key, err)
+		t.Fatalf(Liveness, "acquiring the free key %q: %v", key, err)
 	}
 	var called [goroutines]time.Time
 	var mu sync.Mutex
 	var served []int
-	requests := net.Naming(key)
+	requests, baseline := net.Naming(key), t.loneWaiter()
 	for i := range goroutines {
 		calling := make(chan struct{})
 		t.spawn(func() {
@@ -247,35 +252,54 @@ func oneRemoteWaiter(t *trial) {
 			close(calling)
 			lock, err := client.Acquire(t.ctx, key)
 			if err != nil {
-				t.Fatalf(Hygiene, "goroutine %d: %v", i, err)
+				t.Fatalf(Liveness, "goroutine %d: %v", i, err)
 			}
 			mu.Lock()
 			served = append(served, i)
 			mu.Unlock()
 			if err := lock.Release(t.ctx); err != nil {
-				t.Errorf(Hygiene, "goroutine %d: release: %v", i, err)
+				t.Errorf(Liveness, "goroutine %d: release: %v", i, err)
 			}
 		})
 		<-calling
 		t.pass(t.slack / 20)
 	}
 	if waiters := t.inspect(observer, key).Waiters; waiters > 1 {
-		t.Errorf(Hygiene, "the server sees %d waiters of one Client; it should see one", waiters)
+		t.Errorf(Hygiene, "the server has %d waiters from one Client, want 1", waiters)
 	}
-	if asked := requests(); asked > goroutines/2 {
-		t.Errorf(Hygiene, "%d goroutines of one Client have sent %d requests for a key that is held", goroutines, asked)
+	if sent, alone := requests(), baseline(); sent > 2*alone+goroutines/2 {
+		t.Errorf(Hygiene, "%d waiting goroutines sent %d requests while a single waiter sent %d",
+			goroutines, sent, alone)
 	}
 	if err := lock.Release(t.ctx); err != nil {
-		t.Errorf(Hygiene, "release: %v", err)
+		t.Errorf(Liveness, "release: %v", err)
 	}
 	t.spawned.Wait()
 	// Nobody sees from outside when a goroutine has begun to wait, so only calls that are far apart count.
 	for n, i := range served {
 		for _, j := range served[n+1:] {
 			if earlier := called[i].Sub(called[j]); earlier > 2*t.slack {
-				t.Fatalf(Hygiene, "goroutine %d was served before goroutine %d, which had called %v earlier", i, j, earlier)
+				t.Fatalf(Liveness, "goroutine %d was served before goroutine %d, which had called %v earlier",
+					i, j, earlier)
 			}
 		}
+	}
+}
+
+// loneWaiter starts one waiter on a key of its own, to measure how much a backend polls. The
+// returned function stops it and returns the number of its requests.
+func (t *trial) loneWaiter() (stop func() int64) {
+	holder, _ := t.open()
+	client, net := t.client()
+	lease := t.acquire(holder, t.key("baseline"), ttl(long))
+	requests := net.Naming(lease.Key)
+	ctx, cancel := context.WithCancel(t.ctx)
+	t.spawn(func() { _, _ = client.Acquire(ctx, lease.Key) })
+	return func() int64 {
+		sent := requests()
+		cancel()
+		t.release(holder, lease)
+		return sent
 	}
 }
 
@@ -286,13 +310,13 @@ func smallPool(t *trial) {
 	client := t.clientOf(l)
 	lock, err := client.Acquire(t.ctx, t.key("held"))
 	if err != nil {
-		t.Fatalf(Hygiene, "acquire of a free key: %v", err)
+		t.Fatalf(Liveness, "acquire of a free key: %v", err)
 	}
 	locks := make([]*locker.Lock, waiters)
 	t.parallel(waiters, func(i int) {
 		lock, err := others.Acquire(t.ctx, t.key(strconv.Itoa(i)))
 		if err != nil {
-			t.Fatalf(Hygiene, "acquire of a free key: %v", err)
+			t.Fatalf(Liveness, "acquire of a free key: %v", err)
 		}
 		locks[i] = lock
 	})
@@ -300,11 +324,11 @@ func smallPool(t *trial) {
 		t.spawn(func() {
 			lock, err := client.Acquire(t.ctx, t.key(strconv.Itoa(i)))
 			if err != nil {
-				t.Errorf(Hygiene, "waiter %d: %v", i, err)
+				t.Errorf(Liveness, "waiter %d: %v", i, err)
 				return
 			}
 			if err := lock.Release(t.ctx); err != nil {
-				t.Errorf(Hygiene, "waiter %d: release: %v", i, err)
+				t.Errorf(Liveness, "waiter %d: release: %v", i, err)
 			}
 		})
 	}
@@ -323,37 +347,28 @@ func smallPool(t *trial) {
 			left += t.slack
 		}
 		if err := lock.Err(); err != nil || left < least {
-			t.Errorf(Hygiene, "while %d requests for other keys wait a heartbeat is missing: the lock has %v left (%v), and should never have less than %v",
+			t.Errorf(Liveness, "a renewal was missed while %d requests waited: the lock has %v left (%v), want at least %v",
 				waiters, left, err, least)
 			break
 		}
 	}
 	for _, lock := range locks {
 		if err := lock.Release(t.ctx); err != nil {
-			t.Errorf(Hygiene, "release: %v", err)
+			t.Errorf(Liveness, "release: %v", err)
 		}
 	}
 	t.spawned.Wait()
 	if err := lock.Release(t.ctx); err != nil {
-		t.Errorf(Hygiene, "release: %v", err)
+		t.Errorf(Liveness, "release: %v", err)
 	}
 }
 
 // openSmall is open with the fewest connections that the backend works with.
 func (t *trial) openSmall() locker.Locker {
-	if t.Small == nil {
-		l, _ := t.open()
-		return l
+	open := t.Small
+	if open == nil {
+		open = t.Open
 	}
-	net := t.network()
-	l, err := t.Small(t.ctx, net)
-	if err != nil {
-		t.Fatalf(Hygiene, "open with few connections: %v", err)
-	}
-	t.cleanup(func() {
-		if err := l.Close(); err != nil {
-			t.Errorf(Hygiene, "closing a Locker after the check: %v", err)
-		}
-	})
+	l, _ := t.openWith(open)
 	return l
 }

@@ -14,20 +14,20 @@ import (
 var waitedChecks = []check{
 	{
 		name: "waited-grant",
-		clause: "A grant that was waited for is like any other: Start is before the sending of what set its timer, not the " +
-			"moment of the answer, and the server keeps it for its TTL, not for what the wait has left of it. It may have a " +
-			"shorter one if Request.FirstTTL allows that, until it is extended.",
+		clause: "A lease granted after a wait is honored until Start + TTL. Its TTL is shorter than " +
+			"requested only if Request.FirstTTL allows it, and only until it is extended.",
 		run: waitedGrant,
 	},
 	{
-		name:   "withdrawn-while-waiting",
-		clause: "Release(Lease{Key, ID}) withdraws a request that waits: it MUST NOT be granted, nor stay in the queue.",
-		run:    withdrawnWhileWaiting,
+		name: "withdrawn-while-waiting",
+		clause: "Release(Lease{Key, ID}) removes a waiting request from the queue, and it is never " +
+			"granted.",
+		run: withdrawnWhileWaiting,
 	},
 	{
 		name: "wakeups-return",
-		clause: "Where Capabilities.Notifies, a release wakes the next waiter at once also after that waiter's link was cut " +
-			"and reset.",
+		clause: "With Capabilities.Notifies, notifications resume after a partition and a connection " +
+			"reset.",
 		run: wakeUpsReturn,
 	},
 }
@@ -47,13 +47,13 @@ func waitedGrant(t *trial) {
 		t.release(holder, held)
 		g := receive(t, granted, max(t.caps.Fallback+t.slack, t.freed())+t.TTL/2, "a waiter gets the key that was released")
 		if least := cmp.Or(t.request(key, modest(i/8)).FirstTTL, t.TTL); g.lease.TTL < least {
-			t.Errorf(Hygiene, "granted for %v, want %v at least", g.lease.TTL, least)
+			t.Errorf(Hygiene, "the lease has a TTL of %v, want at least %v", g.lease.TTL, least)
 		}
 		if i >= 10 {
 			g.lease.TTL = t.TTL
 			lease, err := waiter.Extend(t.ctx, g.lease)
 			if err != nil || lease.TTL < t.TTL {
-				t.Fatalf(Hygiene, "extending a lease that was granted for a moment: %+v, %v", lease, err)
+				t.Fatalf(Liveness, "extending a lease granted with FirstTTL returned %+v, %v", lease, err)
 			}
 			g = grant{lease, time.Now()}
 		}
@@ -75,13 +75,13 @@ func withdrawnWhileWaiting(t *trial) {
 		t.spawn(func() { _, err := l.Acquire(ctx, req); answer <- err })
 		t.waiting(observer, held.Key, 1, before)
 		if err := l.Release(t.ctx, locker.Lease{Key: req.Key, ID: req.ID}); err != nil {
-			t.Errorf(Hygiene, "withdrawing a request that waits: %v", err)
+			t.Errorf(Liveness, "withdrawing a waiting request: %v", err)
 		}
 		t.waiting(observer, held.Key, 0)
 		t.release(holder, held)
 		t.withdrawn(observer, held.Key)
-		if err := receive(t, answer, 3*(t.TTL+t.slack), "a wait that was withdrawn ends with its ctx"); err == nil || errors.Is(err, locker.ErrLost) {
-			t.Errorf(Hygiene, "a request that was withdrawn while it waited got %v, want an error that is no loss", err)
+		if err := receive(t, answer, 3*(t.TTL+t.slack), "a wait that was withdrawn ends with its context"); err == nil || errors.Is(err, locker.ErrLost) {
+			t.Errorf(Hygiene, "a withdrawn Acquire returned %v, want an error other than ErrLost", err)
 		}
 		t.withdrawn(observer, held.Key)
 	})
@@ -90,7 +90,7 @@ func withdrawnWhileWaiting(t *trial) {
 // wakeUpsReturn breaks the link of a waiter while a wake-up is on its way, and gives it time to listen again.
 func wakeUpsReturn(t *trial) {
 	if !t.caps.Notifies {
-		t.Skipf("the backend says that it does not notify")
+		t.Skipf("Capabilities.Notifies is false")
 	}
 	holder, _ := t.open()
 	observer, _ := t.open()
@@ -110,7 +110,7 @@ func wakeUpsReturn(t *trial) {
 	net.Reset()
 	net.Heal()
 	giveUp()
-	_ = receive(t, ended, t.TTL+t.slack, "a wait ends with its ctx")
+	_ = receive(t, ended, t.TTL+t.slack, "a wait ends with its context")
 
 	const inACheck = 3
 	atOnce := 3*t.rtt + t.slack
@@ -142,7 +142,7 @@ func wakeUpsReturn(t *trial) {
 			good = 0
 		}
 		if good == 0 && time.Since(begun) > patience {
-			t.Fatalf(Hygiene, "%v after its link was healed a waiter gets the key that was released after %v, and not at once", patience, last)
+			t.Fatalf(Liveness, "%v after the network healed, a handoff still takes %v", patience, last)
 		}
 	}
 }

@@ -1,0 +1,115 @@
+package checks
+
+import (
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+	"time"
+)
+
+// Outcome says how a check ended.
+type Outcome uint8
+
+// The outcomes, from best to worst.
+const (
+	Passed Outcome = iota
+	Skipped
+	Failed
+)
+
+// String returns the name of the outcome in lower case.
+func (o Outcome) String() string {
+	return [...]string{"passed", "skipped", "failed"}[o]
+}
+
+// Result mirrors conformance.Result, which documents the fields.
+type Result struct {
+	Name, Clause, Source string
+	Outcome              Outcome
+	Class                Class
+	Seen, Needs          string
+	Took                 time.Duration
+
+	timing bool // the check failed in a way that a stalled machine can cause
+}
+
+// String formats the result for a test log.
+func (r Result) String() string {
+	seen := strings.ReplaceAll(strings.TrimRight(r.Seen, "\n"), "\n", "\n\t")
+	if r.Outcome != Failed {
+		return fmt.Sprintf("%s %v: %s", r.Name, r.Outcome, seen)
+	}
+	return fmt.Sprintf("%s failed after %v\n\tclause: %s\n\tsource: %s\n\tseen:   %s",
+		r.Name, r.Took.Round(time.Millisecond), r.Clause, r.Source, seen)
+}
+
+// Summarize gives the verdict, the failed checks by class, and what was not checked.
+func Summarize(results []Result) string {
+	var worst Class
+	failed := make(map[Class][]string)
+	unchecked := make(map[string][]string) // by reason
+	for _, r := range results {
+		switch {
+		case r.Outcome == Failed:
+			worst = max(worst, r.Class)
+			failed[r.Class] = append(failed[r.Class], r.Name)
+		case r.Needs != "":
+			if r.Outcome == Passed {
+				r.Name = "part of " + r.Name
+			}
+			first, _, _ := strings.Cut(r.Needs, ", ")
+			unchecked["needs Harness."+first] = append(unchecked["needs Harness."+first], r.Name)
+		case r.Outcome == Skipped:
+			seen := strings.TrimSpace(r.Seen)
+			reason := seen[strings.LastIndex(seen, "\n")+1:]
+			unchecked[reason] = append(unchecked[reason], r.Name)
+		}
+	}
+	lines := []string{verdict(worst, results)}
+	for class := Exclusion; class >= Hygiene; class-- {
+		if names := failed[class]; len(names) > 0 {
+			lines = append(lines, fmt.Sprintf("  %v: %s", class, listNames(names)))
+		}
+	}
+	if len(unchecked) > 0 {
+		lines = append(lines, "Not checked:")
+	}
+	for _, reason := range slices.Sorted(maps.Keys(unchecked)) {
+		lines = append(lines, fmt.Sprintf("  %s (%s)", listNames(unchecked[reason]), reason))
+	}
+	return strings.Join(lines, "\n")
+}
+
+func verdict(worst Class, results []Result) string {
+	switch {
+	case worst == Exclusion:
+		return "SAFETY VIOLATION: two clients can hold the same lock."
+	case worst == Fencing:
+		return "SAFETY VIOLATION: fencing tokens are unreliable."
+	case len(named(results, Passed)) == 0:
+		return "No verdict on safety: no check passed."
+	case worst != 0:
+		return "No safety violation found, but a failed check may have stopped before finding one."
+	}
+	return "No safety violation found."
+}
+
+// named returns the names of the checks with the given outcome.
+func named(results []Result, outcome Outcome) (names []string) {
+	for _, r := range results {
+		if r.Outcome == outcome {
+			names = append(names, r.Name)
+		}
+	}
+	return names
+}
+
+func listNames(names []string) string {
+	const most, sample = 8, 4
+	slices.Sort(names)
+	if len(names) > most {
+		return fmt.Sprintf("%s and %d more", strings.Join(names[:sample], ", "), len(names)-sample)
+	}
+	return strings.Join(names, ", ")
+}

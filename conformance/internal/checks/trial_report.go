@@ -1,0 +1,137 @@
+package checks
+
+import (
+	"fmt"
+	"path/filepath"
+	"runtime"
+	"slices"
+	"strings"
+	"time"
+)
+
+// maxFailures is how many failures a check prints. Later ones are usually consequences, and are
+// only counted unless they are more severe.
+const maxFailures = 3
+
+// findings is what a trial has reported so far.
+type findings struct {
+	outcome  Outcome
+	class    Class // of the worst failure
+	timing   bool  // the first failure is one that a stalled machine can cause
+	needs    []string
+	seen     strings.Builder
+	printed  []string // the formats of the failures in seen
+	omitted  int
+	timeline string // of the worst failure
+}
+
+// Errorf records a failed assertion. The check continues.
+func (t *trial) Errorf(class Class, format string, args ...any) {
+	t.fail(class, format, fmt.Sprintf(format, args...), true)
+}
+
+// Fatalf records a failed assertion and ends the calling goroutine.
+func (t *trial) Fatalf(class Class, format string, args ...any) {
+	t.Errorf(class, format, args...)
+	runtime.Goexit()
+}
+
+// commonErrorf is Errorf for an assertion that most checks make, such as the one for leaks. Only
+// the first check that fails it prints the details.
+func (t *trial) commonErrorf(class Class, problem, format string, args ...any) {
+	details := fmt.Sprintf(format, args...)
+	if first, _ := t.reported.LoadOrStore(problem, t.check.name); first != t.check.name {
+		details = fmt.Sprint("see ", first)
+	}
+	t.fail(class, problem, problem+": "+details, false)
+}
+
+func (t *trial) fail(class Class, format, message string, withTimeline bool) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	f := &t.findings
+	if f.outcome != Failed {
+		f.outcome, f.timing = Failed, class == Liveness && time.Since(t.began) < t.watchdog()
+	}
+	switch {
+	case class > f.class:
+		f.class, f.timeline = class, ""
+		if withTimeline && !strings.Contains(message, "\n") { // A longer message explains itself.
+			f.timeline = t.journal.timeline(t.began, class, message)
+		}
+	case len(f.printed) >= maxFailures || slices.Contains(f.printed, format):
+		f.omitted++
+		return
+	}
+	f.printed = append(f.printed, format)
+	fmt.Fprintf(&f.seen, "[%v] %s%s\n", class, callers(), message)
+}
+
+// Skipf says why the check does not apply or showed nothing, and ends the calling goroutine.
+func (t *trial) Skipf(format string, args ...any) {
+	t.record(Skipped, format, args...)
+	runtime.Goexit()
+}
+
+// Logf adds a line to the result.
+func (t *trial) Logf(format string, args ...any) { t.record(Passed, format, args...) }
+
+func (t *trial) record(outcome Outcome, format string, args ...any) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	t.findings.outcome = max(t.findings.outcome, outcome)
+	fmt.Fprintf(&t.findings.seen, format+"\n", args...)
+}
+
+// lacks records Harness fields without which all or part of the check cannot run.
+func (t *trial) lacks(fields ...string) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	t.findings.needs = append(t.findings.needs, fields...)
+}
+
+// failed reports whether an assertion has failed.
+func (t *trial) failed() bool {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	return t.findings.outcome == Failed
+}
+
+// result returns what the trial has found so far.
+func (t *trial) result() Result {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	f := &t.findings
+	seen := f.seen.String()
+	if f.omitted > 0 {
+		seen += fmt.Sprintf("(and %d more)\n", f.omitted)
+	}
+	return Result{
+		Name: t.check.name, Clause: t.check.clause, Source: source(t.check),
+		Outcome: f.outcome, Class: f.class, Needs: strings.Join(f.needs, ", "),
+		Seen: seen + f.timeline, Took: time.Since(t.began),
+		timing: f.timing && !f.class.Safety(),
+	}
+}
+
+// callers returns the lines of the check that led to the current call, innermost first.
+func callers() string {
+	var pcs [32]uintptr
+	frames := runtime.CallersFrames(pcs[:runtime.Callers(2, pcs[:])])
+	var lines []string
+	for more := true; more; {
+		var frame runtime.Frame
+		frame, more = frames.Next()
+		file := filepath.Base(frame.File)
+		if file == "suite.go" || !strings.Contains(frame.Function, "/checks.") {
+			break
+		}
+		if !strings.HasPrefix(file, "trial") {
+			lines = append(lines, fmt.Sprintf("%s:%d", file, frame.Line))
+		}
+	}
+	if len(lines) == 0 {
+		return ""
+	}
+	return strings.Join(lines, " < ") + ": "
+}

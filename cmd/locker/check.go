@@ -2,13 +2,11 @@ package main
 
 import (
 	"context"
-	"encoding/json"
 	"errors"
 	"flag"
 	"fmt"
 	"os"
 	"os/exec"
-	"strings"
 	"sync"
 	"time"
 
@@ -21,22 +19,24 @@ var checkCommand = &command{
 	args:  "[URL]",
 	short: "check that a lock server keeps its promises",
 	long: `
-Runs the conformance suite of this library against a live server: work under locks while links are cut, hang and lose
-answers, holders that are killed and stopped, late requests, and whatever else has gone wrong somewhere. It prints a line for each
-property. It uses keys of its own, which begin with conformance/, touches no others, and leaves none: what a server keeps of
-released locks against late requests is gone two minutes later. Properties for which the server itself would have to be stopped
-or restarted are skipped. The exit code is 1 if a promise was broken.
+Reviews the server's settings, if the backend supports that, and runs the conformance suite against
+it: partitions, hangs, lost replies, late requests, and killed or paused holders. It prints a line
+for each check, then says whether it found a safety violation and what it could not check. Checks
+that would stop or restart the server are skipped. The exit code is 1 if a check fails or a setting
+is unsafe.
 
-A run takes about 30 times the TTL, and up to 75 connections on a server whose locks live in sessions. The network between here and there is part of what is measured; on a busy machine set
-CI=true, which gives the properties that compare clocks five times as much room.`,
+It uses only keys that start with conformance/, and removes them. Records of released locks may
+remain for two minutes. A run takes about 30 times the TTL, and up to 75 connections if locks are
+tied to sessions. A slow network or a busy machine can cause liveness failures: set CI=true to
+allow five times as much delay.`,
 	lines: `
   locker check redis://db1:6379
   locker check --json file: | jq -c 'select(.outcome == "failed")'`,
 	define: func(fs *flag.FlagSet) func(context.Context, []string) error {
 		url := urlFlag(fs)
 		ttl := fs.Duration("ttl", 2*time.Second, "the TTL of the locks: the shortest `DURATION` that the server keeps precisely")
-		atOnce := fs.Int("at-once", 4, "how many properties are looked at at the same time: with `NUMBER` 16 it is faster, with 1 it needs the fewest connections")
-		asJSON := fs.Bool("json", false, "print a line of JSON for each property, and one for the summary")
+		atOnce := fs.Int("at-once", 4, "the `NUMBER` of concurrent checks: 16 is faster, 1 needs the fewest connections")
+		asJSON := fs.Bool("json", false, "print a line of JSON for each check, and one for the summary")
 		return func(ctx context.Context, args []string) error {
 			if err := oneURL(url, args); err != nil {
 				return err
@@ -105,11 +105,12 @@ func check(ctx context.Context, url string, ttl time.Duration, atOnce int, asJSO
 			return cmd
 		}
 	}
-	p := &progress{began: time.Now(), asJSON: asJSON, count: map[conformance.Outcome]int{}}
+	p := &progress{out: os.Stdout, began: time.Now(), asJSON: asJSON, count: map[conformance.Outcome]int{}}
+	p.review(ctx, operator)
 	defer p.start()()
 	failure := conformance.Check(ctx, h, func(r conformance.Result) {
-		if ctx.Err() == nil { // a row that was cut short says nothing
-			p.row(r)
+		if ctx.Err() == nil { // a check that was cut short says nothing
+			p.result(r)
 		}
 	})
 	freeing, freed := context.WithTimeout(context.WithoutCancel(ctx), 10*time.Second)
@@ -127,7 +128,7 @@ func check(ctx context.Context, url string, ttl time.Duration, atOnce int, asJSO
 	if unfreed != nil {
 		fmt.Fprintf(os.Stderr, "locker check: keys under conformance/ are left on the server: %v\n", unfreed)
 	}
-	if failure != nil || unfreed != nil {
+	if failure != nil || p.unsafe() || unfreed != nil {
 		return exitError(exitNo)
 	}
 	return nil
@@ -191,116 +192,4 @@ func forget(ctx context.Context, operator locker.Locker, key string) error {
 			return err
 		}
 	}
-}
-
-// progress prints what the suite tells.
-type progress struct {
-	began  time.Time
-	asJSON bool
-
-	mu    sync.Mutex
-	count map[conformance.Outcome]int
-}
-
-// start shows on a terminal that something is going on, until the function that it returns is called.
-func (p *progress) start() (stop func()) {
-	if p.asJSON || !isTerminal(os.Stderr) {
-		return func() {}
-	}
-	ended, stopped := make(chan struct{}), make(chan struct{})
-	go func() {
-		defer close(stopped)
-		ticker := time.NewTicker(200 * time.Millisecond)
-		defer ticker.Stop()
-		for {
-			select {
-			case <-ticker.C:
-				p.mu.Lock()
-				done := p.count[conformance.Passed] + p.count[conformance.Failed] + p.count[conformance.Skipped]
-				fmt.Fprintf(os.Stderr, "\r\x1b[K%s", colour(os.Stderr, faint, fmt.Sprintf("… %d properties seen, %.0f s", done, time.Since(p.began).Seconds())))
-				p.mu.Unlock()
-			case <-ended:
-				return
-			}
-		}
-	}()
-	var once sync.Once
-	return func() {
-		once.Do(func() {
-			close(ended)
-			<-stopped
-			fmt.Fprint(os.Stderr, "\r\x1b[K")
-		})
-	}
-}
-
-// row prints a result.
-func (p *progress) row(r conformance.Result) {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	p.count[r.Outcome]++
-	if p.asJSON {
-		_ = json.NewEncoder(os.Stdout).Encode(map[string]any{
-			"property": r.Row, "outcome": r.Outcome.String(), "seconds": r.Took.Seconds(), "clause": r.Clause, "seen": r.Seen,
-		})
-		return
-	}
-	if isTerminal(os.Stderr) {
-		fmt.Fprint(os.Stderr, "\r\x1b[K")
-	}
-	mark := map[conformance.Outcome]string{
-		conformance.Passed: colour(os.Stdout, green, "passed "), conformance.Failed: colour(os.Stdout, red, "FAILED "),
-		conformance.Skipped: colour(os.Stdout, faint, "skipped"),
-	}[r.Outcome]
-	fmt.Fprintf(os.Stdout, "%s  %6.2f s  %s\n", mark, r.Took.Seconds(), r.Row)
-	seen := strings.TrimSpace(r.Seen)
-	switch r.Outcome {
-	case conformance.Passed:
-	case conformance.Failed:
-		fmt.Fprintf(os.Stdout, "    clause: %s\n    seen:   %s\n", r.Clause, strings.ReplaceAll(seen, "\n", "\n            "))
-	case conformance.Skipped:
-		fmt.Fprintf(os.Stdout, "    %s\n", colour(os.Stdout, faint, seen))
-	}
-}
-
-// summary prints the counts and what the backend promises.
-func (p *progress) summary(caps locker.Capabilities) error {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	passed, failed, skipped := p.count[conformance.Passed], p.count[conformance.Failed], p.count[conformance.Skipped]
-	if p.asJSON {
-		return json.NewEncoder(os.Stdout).Encode(map[string]any{
-			"passed": passed, "failed": failed, "skipped": skipped, "seconds": time.Since(p.began).Seconds(),
-			"capabilities": map[string]any{
-				"backend": caps.Backend, "min_ttl": caps.MinTTL.String(), "granularity": caps.Granularity.String(),
-				"expiry": caps.Expiry.String(), "early_free": caps.EarlyFree.String(), "fair": caps.Fair, "notifies": caps.Notifies,
-				"fallback": caps.Fallback.String(), "fencing": caps.Fencing.String(), "reports_loss": caps.ReportsLoss, "labels": caps.Labels,
-			},
-		})
-	}
-	text := fmt.Sprintf("%d passed, %d failed, %d skipped in %.1f s", passed, failed, skipped, time.Since(p.began).Seconds())
-	if failed > 0 {
-		text = colour(os.Stdout, red, text)
-	}
-	fallback := "the TTL"
-	if caps.Fallback > 0 {
-		fallback = caps.Fallback.String()
-	}
-	if isTerminal(os.Stderr) {
-		fmt.Fprint(os.Stderr, "\r\x1b[K")
-	}
-	_, err := fmt.Fprintf(os.Stdout, `
-%s
-
-The backend %q promises:
-  shortest TTL                     %v, in steps of %v
-  frees a dead holder's lock       at most %v after its TTL
-  frees locks early on             %v
-  tokens grow over                 %v
-  serves waiters in their order    %t
-  wakes waiters                    %t; a lost wake-up or dead waiter delays by %s at most
-  tells of a lock taken away       %t
-  tells who holds a lock           %t
-`, text, caps.Backend, caps.MinTTL, caps.Granularity, caps.Expiry, caps.EarlyFree, caps.Fencing, caps.Fair, caps.Notifies, fallback, caps.ReportsLoss, caps.Labels)
-	return err
 }

@@ -282,6 +282,7 @@ func checkMemory(t *testing.T) {
 		t.Fatalf("it runs still: %s", s.out.String())
 	}
 	s.ends(0, ` 0 failed, `)
+	s.ends(0, "No safety violation found.")
 }
 
 func TestBench(t *testing.T) {

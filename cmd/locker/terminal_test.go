@@ -249,7 +249,8 @@ func TestBrokenPromise(t *testing.T) {
 	t.Parallel()
 	dir := lockFolder(t)
 	x := atTerminal(t, dir, program, "check", "--ttl", "500ms", "--at-once", "32")
-	x.expect("properties seen, ") // before its rows, check refuses a server that loses the first lock
+	x.expect("\x1b[32mpassed") // The suite would stop at once if its first locks were lost.
+	x.expect("checks done, ")
 	over, stopped := make(chan struct{}), make(chan struct{})
 	go func() {
 		defer close(stopped)

@@ -1,0 +1,81 @@
+package main
+
+import (
+	"context"
+	"errors"
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+
+	"github.com/locker/locker"
+	"github.com/locker/locker/conformance"
+)
+
+type fixedReview struct {
+	locker.Locker
+	findings []locker.Finding
+	err      error
+}
+
+func (r fixedReview) Review(context.Context) ([]locker.Finding, error) { return r.findings, r.err }
+
+func TestCheckReport(t *testing.T) {
+	t.Parallel()
+	evicts := fixedReview{findings: []locker.Finding{
+		{Topic: "eviction", Severity: locker.SeverityUnsafe, Message: "keys are evicted"},
+	}}
+	overlap := conformance.Result{Row: "hang", Outcome: conformance.Failed, Class: conformance.Exclusion}
+	for name, c := range map[string]struct {
+		review         fixedReview
+		result         conformance.Result
+		asJSON, unsafe bool
+		want           []string // in this order
+	}{
+		"unsafe setting": {
+			review: evicts, unsafe: true,
+			want: []string{"unsafe   eviction: keys are evicted", "1 passed", "UNSAFE SETTING: eviction"},
+		},
+		"unsafe setting in JSON": {
+			review: evicts, asJSON: true, unsafe: true,
+			want: []string{`"findings":[{"topic":"eviction","severity":"unsafe"`, `"unsafe":true`},
+		},
+		"failed review": {
+			review: fixedReview{err: errors.New("denied\x1b[2J")},
+			want:   []string{"warning  review:", "denied", "No safety violation found."},
+		},
+		"violation": {
+			result: overlap, unsafe: true,
+			want: []string{"FAILED", "1 failed", "SAFETY VIOLATION", "exclusion: hang"},
+		},
+		"violation in JSON": {
+			result: overlap, asJSON: true, unsafe: true,
+			want: []string{`"class":"exclusion"`, `"findings":[]`, `"unsafe":true`},
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			out, err := os.Create(filepath.Join(t.TempDir(), "out"))
+			if err != nil {
+				t.Fatal(err)
+			}
+			defer out.Close()
+			p := &progress{out: out, asJSON: c.asJSON, count: map[conformance.Outcome]int{}}
+			p.review(t.Context(), c.review)
+			p.result(c.result)
+			if err := p.summary(locker.Capabilities{}); err != nil || p.unsafe() != c.unsafe {
+				t.Errorf("got error %v and unsafe %t, want nil and %t", err, p.unsafe(), c.unsafe)
+			}
+			text, err := os.ReadFile(out.Name())
+			rest := string(text)
+			if err != nil || strings.Contains(rest, "\x1b") {
+				t.Fatalf("got %q, %v; want text without escape sequences", text, err)
+			}
+			for _, want := range c.want {
+				var found bool
+				if _, rest, found = strings.Cut(rest, want); !found {
+					t.Fatalf("%q is missing or out of order in:\n%s", want, text)
+				}
+			}
+		})
+	}
+}

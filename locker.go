@@ -18,8 +18,9 @@ import (
 // themselves, know their deadline and tell the work when they are lost. A Locker knows its server and nothing of
 // heartbeats, queues or programs. Programs that only want a lock use [Client] and never call these methods.
 //
-// A Locker MUST be safe for concurrent use. Package conformance checks every MUST on this page, by name, against a
-// running server, and injects the faults that the rules speak of: a backend that passes it keeps this contract.
+// A Locker MUST be safe for concurrent use. Package conformance tests these rules against a running
+// server while it injects faults. Passing is evidence, not proof: the suite tries a limited set of
+// faults and interleavings, and skips the checks that its harness does not support.
 //
 // # Start before send
 //

@@ -66,7 +66,7 @@ func TestReadme(t *testing.T) {
 	}
 }
 
-// TestGuarantees holds docs/guarantees.md to the suite: the rows that it names exist.
+// TestGuarantees holds docs/guarantees.md to the suite: the checks that it names exist.
 func TestGuarantees(t *testing.T) {
 	text, err := os.ReadFile(filepath.Join("docs", "guarantees.md"))
 	if err != nil {
@@ -76,24 +76,24 @@ func TestGuarantees(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	var rows strings.Builder
+	var checks strings.Builder
 	for _, file := range files {
 		code, err := os.ReadFile(file)
 		if err != nil {
 			t.Fatal(err)
 		}
-		rows.Write(code)
+		checks.Write(code)
 	}
 	named := 0
 	for _, list := range regexp.MustCompile(`[^*]\*([a-z-]+(?:,\s[a-z-]+)*)\*[^*]`).FindAllStringSubmatch(string(text), -1) {
 		for _, name := range regexp.MustCompile(`,\s`).Split(list[1], -1) {
-			if named++; name != "italics" && !strings.Contains(rows.String(), `"`+name+`"`) {
-				t.Errorf("the document names the row %q, which the suite does not have", name)
+			if named++; name != "italics" && !strings.Contains(checks.String(), `"`+name+`"`) {
+				t.Errorf("the document names the check %q, which the suite does not have", name)
 			}
 		}
 	}
 	if named < 20 {
-		t.Errorf("the document names only %d rows: does this test still find them?", named)
+		t.Errorf("the document names only %d checks: does this test still find them?", named)
 	}
 }
 

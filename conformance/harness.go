@@ -17,8 +17,8 @@ type Harness struct {
 	// traffic must go through net: pass net.DialContext to the client library, or use net.Wrap for
 	// a backend that has no network. Closing the Locker must close every connection that Open made.
 	Open func(ctx context.Context, net *Network) (locker.Locker, error)
-	// TTL is the shortest TTL that the backend enforces precisely. The default is 2 s. The duration
-	// of the suite grows with it.
+	// TTL is the shortest TTL that the backend enforces precisely. The default is 2 s. It is rounded
+	// up to the backend's MinTTL and Granularity. The duration of the suite grows with it.
 	TTL time.Duration
 	// AtOnce is the number of checks that run concurrently. The default is 16. A lower value takes
 	// longer but needs fewer connections, because each check opens several Lockers.

@@ -63,6 +63,7 @@ type Result struct {
 	Took    time.Duration
 	Class   Class  // of the most severe failed assertion; zero unless the check failed
 	Needs   string // unset Harness fields that all or part of the check needs, separated by commas
+	Retries int    // how often the check was repeated because the machine stalled or its clock was set
 }
 
 // String formats the result as Run reports it.
@@ -71,13 +72,13 @@ func (r Result) String() string { return r.internal().String() }
 func newResult(r checks.Result) Result {
 	return Result{
 		Row: r.Name, Clause: r.Clause, Source: r.Source, Outcome: Outcome(r.Outcome),
-		Seen: r.Seen, Took: r.Took, Class: Class(r.Class), Needs: r.Needs,
+		Seen: r.Seen, Took: r.Took, Class: Class(r.Class), Needs: r.Needs, Retries: r.Retries,
 	}
 }
 
 func (r Result) internal() checks.Result {
 	return checks.Result{
 		Name: r.Row, Clause: r.Clause, Source: r.Source, Outcome: checks.Outcome(r.Outcome),
-		Seen: r.Seen, Took: r.Took, Class: checks.Class(r.Class), Needs: r.Needs,
+		Seen: r.Seen, Took: r.Took, Class: checks.Class(r.Class), Needs: r.Needs, Retries: r.Retries,
 	}
 }

@@ -152,6 +152,7 @@ func TestBrokenLockers(t *testing.T) {
 		t.Run(strings.ReplaceAll(broken.name, " ", "-"), func(t *testing.T) {
 			t.Parallel()
 			s := newTestSuite(t, broken.harness(t))
+			s.late = func(time.Time) time.Duration { return 0 } // Some faults occur only once.
 			s.runChecks(t.Context(), checksNamed(t, broken.checks...), func(r Result) {
 				switch {
 				case r.Outcome != Failed:

@@ -20,11 +20,11 @@ func (s *suite) run(ctx context.Context, r check) Result {
 		stop := s.watchMachine()
 		result := s.once(ctx, r)
 		excuse := s.excuse(result, stop())
-		result.Seen = before + result.Seen + excuse
+		result.Seen, result.Retries = before+result.Seen+excuse, try-1
 		if excuse == "" || try == maxTries || ctx.Err() != nil {
 			return result
 		}
-		before = result.Seen + "running the check again\n"
+		before += fmt.Sprintf("attempt %d failed: %s\n%s", try, result.firstFailure, excuse)
 	}
 }
 

@@ -30,8 +30,10 @@ type Result struct {
 	Class                Class
 	Seen, Needs          string
 	Took                 time.Duration
+	Retries              int
 
-	timing bool // the check failed in a way that a stalled machine can cause
+	firstFailure string
+	timing       bool // the check failed in a way that a stalled machine can cause
 }
 
 // String formats the result for a test log.
@@ -47,9 +49,13 @@ func (r Result) String() string {
 // Summarize gives the verdict, the failed checks by class, and what was not checked.
 func Summarize(results []Result) string {
 	var worst Class
+	var retried []string
 	failed := make(map[Class][]string)
 	unchecked := make(map[string][]string) // by reason
 	for _, r := range results {
+		if r.Retries > 0 {
+			retried = append(retried, r.Name)
+		}
 		switch {
 		case r.Outcome == Failed:
 			worst = max(worst, r.Class)
@@ -71,6 +77,9 @@ func Summarize(results []Result) string {
 		if names := failed[class]; len(names) > 0 {
 			lines = append(lines, fmt.Sprintf("  %v: %s", class, listNames(names)))
 		}
+	}
+	if len(retried) > 0 {
+		lines = append(lines, "Repeated after a stall or a clock change: "+listNames(retried))
 	}
 	if len(unchecked) > 0 {
 		lines = append(lines, "Not checked:")

@@ -28,6 +28,9 @@ type check struct {
 	hurts  bool   // hurts the server: runs by itself, after all others
 	long   bool   // takes several TTLs: begins before the others
 	run    func(t *trial)
+
+	background bool            // mostly idle: runs alongside all checks that do not hurt the server
+	othersDone <-chan struct{} // set for a background check; closed when those have finished
 }
 
 // need is a set of optional parts of a Harness.
@@ -89,11 +92,20 @@ func schedule(checks []check, atOnce int, run func(check)) {
 
 // work runs the checks that hurt no server: first those that bear company, so many at a time, then the others.
 func work(checks []check, atOnce int, run func(check)) {
-	var wg sync.WaitGroup
+	var wg, background sync.WaitGroup
+	othersDone := make(chan struct{})
+	defer background.Wait()
+	defer close(othersDone)
+	for _, r := range checks {
+		if r.background {
+			r.othersDone = othersDone
+			background.Go(func() { run(r) })
+		}
+	}
 	slots := make(chan struct{}, atOnce)
 	for _, long := range []bool{true, false} {
 		for _, r := range checks {
-			if !r.alone && !r.hurts && r.long == long {
+			if !r.alone && !r.hurts && !r.background && r.long == long {
 				slots <- struct{}{}
 				wg.Go(func() {
 					defer func() { <-slots }()
@@ -161,9 +173,12 @@ func newSuite(ctx context.Context, h Harness) (_ *suite, err error) {
 	}
 	defer func() { err = errors.Join(err, l.Close()) }()
 	s.caps = l.Capabilities()
+	// Checks take a lock that is valid after s.TTL for a violation, so use a TTL that is granted as is.
+	step := max(s.caps.Granularity, 1)
+	s.TTL = (max(s.TTL, s.caps.MinTTL) + step - 1).Truncate(step)
 	for range 5 {
 		began := time.Now()
-		lease, err := l.Acquire(ctx, locker.Request{Key: "conformance/" + rand.Text(), ID: rand.Text(), TTL: h.TTL, NoWait: true})
+		lease, err := l.Acquire(ctx, locker.Request{Key: "conformance/" + rand.Text(), ID: rand.Text(), TTL: long, NoWait: true})
 		took := time.Since(began)
 		if err == nil {
 			err = l.Release(ctx, lease)

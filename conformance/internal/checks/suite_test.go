@@ -281,7 +281,7 @@ type fakeT struct {
 func (f *fakeT) note(how string) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	f.got[f.name] = how
+	f.got[f.name] = strings.TrimSpace(f.got[f.name] + " " + how)
 }
 
 func (f *fakeT) Run(name string, test func(*fakeT)) bool {
@@ -307,6 +307,7 @@ func TestRunMakesASubtestOfEachCheck(t *testing.T) {
 	if f.got["good"] != "" || f.got["chatty"] != "log" || f.got["bad"] != "error" || f.got["skipped"] != "skip" {
 		t.Errorf("got %v", f.got)
 	}
+	clear(f.got)
 	Run(f, Harness{})
 	if f.got[""] != "fatal" {
 		t.Errorf("a harness without Open: got %q, want fatal", f.got[""])

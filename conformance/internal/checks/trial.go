@@ -160,6 +160,7 @@ func (t *trial) openWith(open Opener) (locker.Locker, *Network) {
 		}
 	})
 	client := t.journal.newClient()
+	net.Observe(func(event string) { t.journal.fault(client, event) })
 	return &recorder{Locker: l, journal: &t.journal, client: client}, net
 }
 

@@ -16,8 +16,9 @@ const maxFailures = 3
 // findings is what a trial has reported so far.
 type findings struct {
 	outcome  Outcome
-	class    Class // of the worst failure
-	timing   bool  // the first failure is one that a stalled machine can cause
+	class    Class  // of the worst failure
+	first    string // the first failure
+	timing   bool   // the first failure is one that a stalled machine can cause
 	needs    []string
 	seen     strings.Builder
 	printed  []string // the formats of the failures in seen
@@ -51,6 +52,7 @@ func (t *trial) fail(class Class, format, message string, withTimeline bool) {
 	defer t.mu.Unlock()
 	f := &t.findings
 	if f.outcome != Failed {
+		f.first = callers() + message
 		f.outcome, f.timing = Failed, class == Liveness && time.Since(t.began) < t.watchdog()
 	}
 	switch {
@@ -110,7 +112,7 @@ func (t *trial) result() Result {
 		Name: t.check.name, Clause: t.check.clause, Source: source(t.check),
 		Outcome: f.outcome, Class: f.class, Needs: strings.Join(f.needs, ", "),
 		Seen: seen + f.timeline, Took: time.Since(t.began),
-		timing: f.timing && !f.class.Safety(),
+		firstFailure: f.first, timing: f.timing && !f.class.Safety(),
 	}
 }
 

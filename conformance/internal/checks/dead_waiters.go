@@ -19,13 +19,15 @@ var deadWaiterChecks = []check{
 	{
 		name:   "dead-waiter",
 		clause: "A dead waiter delays the next by at most Capabilities.Fallback or one TTL.",
+		long:   true,
 		run:    deadWaiter,
 	},
 	{
 		name: "dead-waiters",
 		clause: "Dead waiters delay the next by at most Capabilities.Fallback each, or in total if " +
 			"they died together.",
-		run: deadWaiters,
+		long: true,
+		run:  deadWaiters,
 	},
 }
 

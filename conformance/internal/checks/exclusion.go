@@ -18,7 +18,8 @@ var exclusionChecks = []check{
 		name: "belief-windows",
 		clause: "At most one client holds a key at a time, counting from the return of Acquire until " +
 			"release, loss or the deadline.",
-		run: beliefWindows,
+		long: true,
+		run:  beliefWindows,
 	},
 	{
 		name: "belief-windows-under-faults",

@@ -16,6 +16,7 @@ var lossChecks = []check{
 	{
 		name:   "lost-before-freed",
 		clause: "If renewal fails, the lock is reported lost before another client can acquire it.",
+		long:   true,
 		run:    lostBeforeFreed,
 	},
 	{
@@ -47,7 +48,8 @@ var lossChecks = []check{
 		name: "quiet-after-release",
 		clause: "No request mentions a lock after Release returns. A Release that races with a " +
 			"renewal succeeds and leaves nothing behind.",
-		run: quietAfterRelease,
+		long: true,
+		run:  quietAfterRelease,
 	},
 	{
 		name: "release-while-down",

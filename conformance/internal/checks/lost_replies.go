@@ -111,14 +111,15 @@ func ambiguousAcquire(t *trial) {
 
 func ambiguousRelease(t *trial) {
 	observer, _ := t.open()
-	hits := 0
+	hits, dropped := 0, false
 
 	l, net := t.open()
 	for i := range attempts {
 		lease := t.acquire(l, t.key(fmt.Sprint("locker ", i)), ttl(long))
-		net.SwallowReply()
+		swallowed := net.SwallowReply()
 		err := l.Release(t.ctx, lease)
 		net.Heal()
+		dropped = dropped || t.wait(swallowed, 0)
 		if err != nil {
 			hits++
 		}
@@ -147,6 +148,9 @@ func ambiguousRelease(t *trial) {
 				err, compensated)
 		}
 		t.withdrawn(observer, key)
+	}
+	if !dropped {
+		t.Skipf("not exercised: no reply to Release was dropped")
 	}
 	t.Logf("%d of %d dropped replies made Release fail", hits, attempts)
 }

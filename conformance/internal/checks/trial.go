@@ -323,7 +323,7 @@ func (t *trial) pass(d time.Duration) {
 	select {
 	case <-timer.C:
 	case <-t.ctx.Done():
-		t.Fatalf(Liveness, "the check was interrupted: %v", context.Cause(t.ctx))
+		t.interrupted()
 	}
 }
 

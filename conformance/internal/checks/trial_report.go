@@ -1,6 +1,7 @@
 package checks
 
 import (
+	"context"
 	"fmt"
 	"path/filepath"
 	"runtime"
@@ -34,6 +35,14 @@ func (t *trial) Errorf(class Class, format string, args ...any) {
 // Fatalf records a failed assertion and ends the calling goroutine.
 func (t *trial) Fatalf(class Class, format string, args ...any) {
 	t.Errorf(class, format, args...)
+	runtime.Goexit()
+}
+
+// interrupted ends a goroutine whose wait was cut short by the end of the check.
+func (t *trial) interrupted() {
+	if !t.failed() {
+		t.Errorf(Liveness, "the check was interrupted: %v", context.Cause(t.ctx))
+	}
 	runtime.Goexit()
 }
 

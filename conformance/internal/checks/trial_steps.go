@@ -72,6 +72,8 @@ func receive[T any](t *trial, from <-chan T, within time.Duration, what string) 
 	defer timer.Stop()
 	select {
 	case got = <-from:
+	case <-t.ctx.Done():
+		t.interrupted()
 	case <-timer.C:
 		t.Fatalf(Liveness, "%s: not within %v", what, within)
 	}

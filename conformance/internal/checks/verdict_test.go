@@ -243,6 +243,10 @@ func needsTime(d time.Duration) faultyLocker {
 func TestOutcomesOfSafeBackends(t *testing.T) {
 	t.Parallel()
 	twoSteps := faultyLocker{client: always(readsFirst)}
+	slowPoller := faultyLocker{
+		client:   polls(func(int) time.Duration { return time.Second }),
+		promises: func(caps *locker.Capabilities) { notFair(caps); caps.Fallback = time.Second },
+	}
 	poller := faultyLocker{client: polls(func(int) time.Duration { return 5 * time.Millisecond })}
 	for _, c := range []struct {
 		check   string
@@ -252,6 +256,7 @@ func TestOutcomesOfSafeBackends(t *testing.T) {
 	}{
 		{"faults-are-real-late", twoSteps, Passed, ""},
 		{"faults-are-real-swallow", twoSteps, Passed, ""},
+		{"fair", slowPoller, Skipped, "not exercised"},
 		{"one-remote-waiter", poller, Passed, ""},
 		{"wait-bound-race", needsTime(10 * time.Millisecond), Passed, "grants"},
 		{"wait-bound-race", needsTime(time.Second), Skipped, "not exercised: 0 grants"},
@@ -315,4 +320,17 @@ func TestClassesOfBrokenBackends(t *testing.T) {
 			}
 		})
 	}
+}
+
+func TestFatalFailureEndsWaitingGoroutines(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		r := newTestSuite(t, memory()).once(t.Context(), check{run: func(t *trial) {
+			t.spawn(func() { receive(t, make(chan int), time.Hour, "never") })
+			t.Fatalf(Liveness, "the cause")
+		}})
+		if saw(t, r, Failed, "the cause"); r.Took > time.Second || strings.Count(r.Seen, "\n") != 1 {
+			t.Errorf("want a prompt failure of one line, got %v", r)
+		}
+	})
 }

@@ -189,6 +189,9 @@ func fair(t *trial) {
 			t.release(observer, lease)
 		}
 	}
+	if t.failed() {
+		return // The remaining waiters may never be served.
+	}
 	t.spawned.Wait()
 	for n := 1; n < waiters; n++ {
 		if tokens[n] <= tokens[n-1] {
@@ -199,7 +202,7 @@ func fair(t *trial) {
 }
 
 // nobodyStarves lets 5 clients use a key for a moment, come back soon after, and fails the check if one of them waits
-// while the others get it 100 times.
+// while the others get it 100 times. A polling waiter must also have had time for 50 attempts.
 func nobodyStarves(t *trial) {
 	const (
 		clients = 5
@@ -207,19 +210,28 @@ func nobodyStarves(t *trial) {
 		moment  = 2 * time.Millisecond
 	)
 	key := t.key("")
+	var grace time.Duration
+	if !t.caps.Notifies {
+		grace = 50 * t.caps.Fallback
+	}
 	var grants atomic.Int64
+	var undecided atomic.Bool
 	for i := range clients {
 		l, _ := t.open()
 		last := int64(0)
 		t.spawn(func() {
 			for grants.Load() < 2*most {
+				began := time.Now()
 				lease, err := l.Acquire(t.ctx, t.request(key))
 				if err != nil {
 					t.Fatalf(Liveness, "client %d: %v", i+1, err)
 				}
 				now := grants.Add(1)
-				if others := now - last - 1; others > most {
-					t.Errorf(Liveness, "client %d waited while others got the key %d times", i+1, others)
+				if others := now - last - 1; others > most && time.Since(began) < grace {
+					undecided.Store(true)
+				} else if others > most {
+					t.Errorf(Liveness, "client %d waited while others got the key %d times; "+
+						"a backend that polls must give its interval in Capabilities.Fallback", i+1, others)
 				}
 				last = now
 				t.pass(rand.N(moment))
@@ -229,6 +241,9 @@ func nobodyStarves(t *trial) {
 		})
 	}
 	t.spawned.Wait()
+	if undecided.Load() {
+		t.Skipf("not exercised: waiters polled too few times to tell bad luck from starvation")
+	}
 }
 
 func oneRemoteWaiter(t *trial) {

@@ -16,7 +16,8 @@ var waitedChecks = []check{
 		name: "waited-grant",
 		clause: "A lease granted after a wait is honored until Start + TTL. Its TTL is shorter than " +
 			"requested only if Request.FirstTTL allows it, and only until it is extended.",
-		run: waitedGrant,
+		long: true,
+		run:  waitedGrant,
 	},
 	{
 		name: "withdrawn-while-waiting",

@@ -2,7 +2,12 @@
 # their own, so that they raise no version in go.mod, and are built into bin/.
 
 .DEFAULT_GOAL := help
-.PHONY: help setup test test-all check images mmdebstrap test-containers test-matrix bench torture model update
+.PHONY: help setup test test-all test-long check images mmdebstrap test-containers test-matrix bench torture model update
+.NOTPARALLEL: # many tests depend on timing
+
+NESTED := bench containers
+# Code in nested modules is linted from this commit on.
+RELEASE := 2eec176
 
 # What a test may not skip (see internal/servertest).
 export LOCKER_TEST_REQUIRE ?= redis,etcd,postgres
@@ -26,16 +31,21 @@ setup: bin/etcd ## install what the tests need (Debian, Ubuntu; elsewhere it say
 	$$sudo apt-get update -q; \
 	$$sudo apt-get install -q -y --no-install-recommends $$missing
 
-test: setup ## run the tests, with the race detector, against real servers
-	CI=true go test -short -race -shuffle=on -p 1 -parallel 4 $(if $(SKIP),-skip '$(SKIP)') ./... # CI: not impatient
+# CI=true gives the conformance suite the wider time limits that the race detector needs.
+test: setup ## run the quick tests, with the race detector, on real servers
+	CI=true go test -short -race -shuffle=on -p 2 -parallel 4 ./...
 
-test-all: setup ## the same, with every row of the suite on every topology
+test-all: test-long torture test-containers ## run every test: topologies, compatibility, torture and containers
+
+test-long: setup ## run the quick and the long tests, without torture and containers
 	CI=true go test -race -shuffle=on -p 1 -parallel 4 -timeout 20m ./...
+	CI=true go -C bench test -short ./...
 
-check: bin/golangci-lint ## lint, check the format and go.mod
-	bin/golangci-lint run ./...
+check: bin/golangci-lint ## vet and lint every module, and check formatting and go.mod
 	bin/golangci-lint fmt --diff
-	go mod tidy -diff
+	bin/golangci-lint run ./...
+	set -e; for module in . $(NESTED); do go -C $$module vet ./...; go -C $$module mod tidy -diff; done
+	set -e; for module in $(NESTED); do (cd $$module && $(CURDIR)/bin/golangci-lint run --new-from-rev $(RELEASE) ./...); done
 
 images: mmdebstrap ## make images of servers where none can be pulled (Debian, Ubuntu): all, or IMAGES="redis:7.0 …"
 	go -C containers run . images $(IMAGES)

@@ -101,9 +101,6 @@ func (c *Client) acquire(ctx context.Context, key string, s *settings) (*Lock, e
 		return nil, &Error{Op: "acquire", Key: key, Err: err}
 	}
 	req := Request{Key: key, ID: id.String(), TTL: s.ttl, NoWait: s.noWait, NoExtend: s.noHeartbeat, Holder: s.holder}
-	if !s.noHeartbeat && s.minHold == 0 && s.warn == nil { // a minimum hold must last without this process, and a warning comes from the first lapse on
-		req.FirstTTL = firstTTL
-	}
 	if err := req.Validate(); err != nil {
 		return nil, &Error{Op: "acquire", Key: key, Err: err}
 	}

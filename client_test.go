@@ -38,7 +38,7 @@ func TestRequestSaysWhatTheOptionsSay(t *testing.T) {
 		}
 		id := req.ID
 		req.ID, req.Lost = "", nil
-		equal(t, "request", req, locker.Request{Key: "k", TTL: time.Minute, FirstTTL: 500 * time.Millisecond, NoWait: true, Holder: "nightly job"})
+		equal(t, "request", req, locker.Request{Key: "k", TTL: time.Minute, NoWait: true, Holder: "nightly job"})
 		if err := l.Release(t.Context()); err != nil {
 			t.Fatal(err)
 		}

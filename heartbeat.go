@@ -11,11 +11,6 @@ import (
 
 // This file holds what a Lock does by itself while it is held: renew, retry, warn.
 
-const (
-	firstTTL   = 500 * time.Millisecond // is enough for a lock that is renewed after
-	firstRenew = 10 * time.Millisecond  // if work that is short has not released it by then
-)
-
 // The most renewals of one lock that its heartbeat has under way at a time.
 const maxTries = 8
 
@@ -94,7 +89,6 @@ func (l *Lock) renew(ctx context.Context, beat bool) error {
 	l.mu.Lock()
 	lease, deadline := l.lease, l.deadline
 	l.mu.Unlock()
-	lease.TTL = max(lease.TTL, l.settings.ttl) // the first may be shorter
 	ctx, cancel := context.WithDeadline(ctx, deadline)
 	before := l.client.clock.Now()
 	fresh, err := l.client.locker.Extend(ctx, lease)

@@ -75,9 +75,6 @@ func (l *Lock) grant(lease Lease, before, now clock.Reading) error {
 	if l.turn {
 		l.client.queue.hold(l)
 	}
-	if lease.TTL < l.settings.ttl {
-		l.nextTry = now.Mono.Add(firstRenew)
-	}
 	l.timer = time.AfterFunc(l.untilNext(now), l.step)
 	return nil
 }
@@ -96,14 +93,11 @@ func (l *Lock) accept(lease Lease, before, now clock.Reading) {
 	l.failures, l.asked, l.failing, l.warned = 0, false, false, false
 }
 
-// margin is that of the TTL that was asked for, as far as a first lease has room for it: whoever chose a long one may need time to stop.
-func (l *Lock) margin() time.Duration {
-	return min(margin(max(l.lease.TTL, l.settings.ttl)), l.lease.TTL/4)
-}
+func (l *Lock) margin() time.Duration { return margin(l.lease.TTL) }
 
 // every is the heartbeat's period.
 func (l *Lock) every() time.Duration {
-	if h := l.settings.heartbeat; h > 0 && h < l.lease.TTL { // the first may be shorter
+	if h := l.settings.heartbeat; h > 0 && h < l.lease.TTL {
 		return h
 	}
 	return l.lease.TTL / 3

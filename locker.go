@@ -139,9 +139,11 @@ type Request struct {
 	ID string
 	// TTL is how long the server keeps the lock without an Extend. A backend refuses one for which its settings are no good.
 	TTL time.Duration
-	// FirstTTL, if not zero, is how much is enough at first: the caller is done by then, or extends the lease in time, with Lease.TTL set to TTL.
-	// A backend that hands locks over sooner that way may grant a TTL of between FirstTTL and TTL, and tell others no Holder until then; the rest
-	// ignore it.
+	// FirstTTL, if not zero, allows a backend to grant a TTL between FirstTTL and TTL, and to
+	// publish no Holder until the first Extend.
+	//
+	// Deprecated: a short first lease is easily lost. Client does not set FirstTTL, and backends
+	// should ignore it.
 	FirstTTL time.Duration
 	// NoWait asks once instead of waiting.
 	NoWait bool

@@ -160,8 +160,9 @@ func waitBound(t *trial) {
 
 // waitBoundRace needs both grants and timeouts. It lengthens the timeouts until some calls succeed.
 func waitBoundRace(t *trial) {
+	const enough = 20
 	var grants, timeouts int64
-	for scale := 1; grants == 0 && scale <= 64; scale *= 4 {
+	for scale := 1; grants < enough && scale <= 64; scale *= 4 {
 		granted, timedOut := t.raceTimeouts(256/scale, time.Duration(scale)*6*time.Millisecond)
 		grants, timeouts = grants+granted, timeouts+timedOut
 	}

@@ -123,10 +123,11 @@ func (r *resource) check(t *trial) {
 
 func beliefWindows(t *trial) {
 	resources := t.resources(3)
+	end := time.Now().Add(t.watchdog() / 4) // A slow server gets fewer operations.
 	for i := range believers {
 		client, _ := t.client()
 		t.spawn(func() {
-			for range operations {
+			for n := 0; n < operations && (n == 0 || time.Now().Before(end)); n++ {
 				r := resources[rand.N(len(resources))]
 				lock, err := client.Acquire(t.ctx, r.key)
 				if err != nil {

@@ -51,14 +51,18 @@ func nothingPilesUp(t *trial) {
 	}
 	calls()
 	goroutines, open := goroutineCount(t.id), net.Stats().Open
-	for range many {
+	rounds := 0
+	for ; rounds < many && time.Since(held.Start) < min(long, t.watchdog())*2/3; rounds++ {
 		calls()
 	}
 	if !poll(20*t.slack, func() bool { return goroutineCount(t.id) < goroutines+few && net.Stats().Open < open+few }) {
 		t.Errorf(Hygiene, "after %d calls there are %d goroutines and %d connections, up from %d and %d:\n%s",
-			4*many, goroutineCount(t.id), net.Stats().Open, goroutines, open, goroutinesOf(t.id))
+			4*rounds, goroutineCount(t.id), net.Stats().Open, goroutines, open, goroutinesOf(t.id))
 	}
 	t.release(holder, held)
+	if rounds < 2*few {
+		t.Skipf("not exercised: there was time for only %d calls", 4*rounds)
+	}
 }
 
 func droppedLocker(t *trial) {

@@ -48,8 +48,7 @@ var lossChecks = []check{
 		name: "quiet-after-release",
 		clause: "No request mentions a lock after Release returns. A Release that races with a " +
 			"renewal succeeds and leaves nothing behind.",
-		long: true,
-		run:  quietAfterRelease,
+		run: quietAfterRelease,
 	},
 	{
 		name: "release-while-down",

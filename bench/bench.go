@@ -9,15 +9,17 @@ import (
 
 // bench is one run against one server.
 type bench struct {
-	system  system
-	url     string
-	server  string // with its version
-	monitor monitor
-	quick   bool
-	round   int // of rounds, from 0 on
-	rounds  int
-	run     int64 // makes keys of different runs on one server differ
-	keys    int
+	system    system
+	url       string        // for the peers; it leads through the proxy if rtt is not zero
+	directURL string        // for the monitor
+	rtt       time.Duration // added by the proxy
+	server    string        // with its version
+	monitor   monitor
+	quick     bool
+	round     int // of rounds, from 0 on
+	rounds    int
+	run       int64 // makes keys of different runs on one server differ
+	keys      int
 }
 
 // key is a name that no scenario has used before.

@@ -10,6 +10,7 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/locker/locker/internal/servertest"
 )
@@ -35,7 +36,10 @@ func TestScenarios(t *testing.T) {
 			t.Parallel()
 			plots := t.TempDir()
 			var out bytes.Buffer
-			err := run(t.Context(), settings{servers: sys.name, peers: ours, rounds: 1, quick: true, json: true, plots: plots}, &out)
+			err := run(t.Context(), settings{
+				servers: nameList{sys.name}, peers: nameList{ours}, rtts: []time.Duration{0}, all: true,
+				rounds: 1, quick: true, json: true, plots: plots,
+			}, &out)
 			if errors.Is(err, servertest.ErrMissing) {
 				t.Skip(err)
 			}
@@ -78,7 +82,8 @@ func TestScenarios(t *testing.T) {
 func TestConnectionsAreCountedFromNone(t *testing.T) {
 	var out bytes.Buffer
 	err := run(t.Context(), settings{
-		servers: "redis", scenario: "50 clients wait for one key", peers: "redislock", rounds: 1, quick: true, json: true,
+		servers: nameList{"redis"}, scenarios: nameList{"waiting-1"}, peers: nameList{"redislock"},
+		rtts: []time.Duration{0}, rounds: 1, quick: true, json: true,
 	}, &out)
 	if errors.Is(err, servertest.ErrMissing) {
 		t.Skip(err)
@@ -125,10 +130,12 @@ func TestPercentile(t *testing.T) {
 
 func TestWrongNames(t *testing.T) {
 	for want, s := range map[string]settings{
-		"peers: locker":    {servers: "redis", peers: "nobody", rounds: 1},
+		"peers: locker":    {peers: nameList{"nobody"}, rounds: 1},
 		"needs -server":    {url: "redis://127.0.0.1:1", rounds: 1},
 		"must be at least": {},
-		"no server,":       {servers: "nothing", rounds: 1},
+		"unknown server":   {servers: nameList{"redis", "nothing"}, rounds: 1},
+		"unknown scenario": {scenarios: nameList{"nothing"}, rounds: 1},
+		"nothing matches":  {servers: nameList{"file"}, rtts: []time.Duration{budgetRTT}, rounds: 1},
 	} {
 		if err := run(t.Context(), s, new(bytes.Buffer)); err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("%+v: %v", s, err)

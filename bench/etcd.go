@@ -29,10 +29,10 @@ var etcdSystem = system{
 		}
 		return s.URL, s.Stop, nil
 	},
-	watch: newEtcdMonitor,
+	watch:     newEtcdMonitor,
+	reference: "concurrency.Mutex",
 	peers: []peer{
 		{name: ours, open: openLocker},
-		{name: "put, delete", open: openBareEtcd, floor: true, mute: true},
 		{name: "concurrency.Mutex", module: "go.etcd.io/etcd/client/v3", open: openMutexes},
 	},
 }
@@ -44,34 +44,6 @@ func openEtcd(rawURL string) (*clientv3.Client, error) {
 	}
 	return clientv3.New(clientv3.Config{Endpoints: []string{host}, Logger: zap.NewNop()}) // the library would print what cut links do to it
 }
-
-// bareEtcd ties each lock to one lease that lives as long as the client.
-type bareEtcd struct {
-	*clientv3.Client
-	session *concurrency.Session
-}
-
-func openBareEtcd(_ context.Context, rawURL string, ttl time.Duration) (client, error) {
-	c, err := openEtcd(rawURL)
-	if err != nil {
-		return nil, err
-	}
-	session, err := concurrency.NewSession(c, concurrency.WithTTL(int(ttl.Seconds())))
-	if err != nil {
-		return nil, errors.Join(err, c.Close())
-	}
-	return bareEtcd{c, session}, nil
-}
-
-func (c bareEtcd) lock(ctx context.Context, key string) (held, error) {
-	_, err := c.Put(ctx, key, "me", clientv3.WithLease(c.session.Lease()))
-	return held{unlock: func() error {
-		_, err := c.Delete(context.WithoutCancel(ctx), key)
-		return err
-	}}, err
-}
-
-func (c bareEtcd) close() error { return errors.Join(c.session.Close(), c.Client.Close()) }
 
 // mutexes are etcd's own locks. Locks of one Session share its fate and its lease, and two for the same key do not exclude each other:
 // so there are as many Sessions as locks of one key.

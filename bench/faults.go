@@ -2,11 +2,7 @@ package main
 
 import (
 	"context"
-	"errors"
-	"io"
 	"math"
-	"net"
-	"net/url"
 	"sync"
 	"time"
 )
@@ -66,7 +62,7 @@ func crash(ctx context.Context, b *bench, p peer) ([]float64, error) {
 func lossNotice(ctx context.Context, b *bench, p peer) ([]float64, error) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	wire, err := newLink(ctx, b.url)
+	wire, err := newProxy(ctx, b.url, 0)
 	if err != nil {
 		return nil, err
 	}
@@ -95,7 +91,7 @@ func lossNotice(ctx context.Context, b *bench, p peer) ([]float64, error) {
 	}
 	settle(ctx, b.moment())
 	cut := time.Now()
-	wire.cut()
+	wire.partitioned.Store(true)
 	told := make([]time.Time, lost)
 	notices, enough := context.WithTimeout(ctx, 3*shortTTL)
 	defer enough()
@@ -138,88 +134,4 @@ func lossNotice(ctx context.Context, b *bench, p peer) ([]float64, error) {
 		}
 	}
 	return []float64{share, lead}, nil
-}
-
-// link is a way to the server that can be cut: then its connections stay open, and nothing passes.
-type link struct {
-	url    string
-	listen net.Listener
-	target string
-	ctx    context.Context
-	mu     sync.Mutex
-	isCut  bool
-	closed bool
-	conns  []net.Conn
-	work   sync.WaitGroup
-}
-
-func newLink(ctx context.Context, rawURL string) (*link, error) {
-	u, err := url.Parse(rawURL)
-	if err != nil {
-		return nil, err
-	}
-	l := &link{ctx: ctx, target: u.Host}
-	if l.listen, err = new(net.ListenConfig).Listen(ctx, "tcp", "127.0.0.1:0"); err != nil {
-		return nil, err
-	}
-	u.Host = l.listen.Addr().String()
-	l.url = u.String()
-	l.work.Go(l.accept)
-	return l, nil
-}
-
-func (l *link) accept() {
-	for {
-		client, err := l.listen.Accept()
-		if err != nil {
-			return
-		}
-		server, err := new(net.Dialer).DialContext(l.ctx, "tcp", l.target)
-		if err != nil {
-			_ = client.Close()
-			continue
-		}
-		l.mu.Lock()
-		if l.conns = append(l.conns, client, server); l.closed {
-			_, _ = client.Close(), server.Close()
-		}
-		l.mu.Unlock()
-		l.work.Go(func() { l.carry(client, server) })
-		l.work.Go(func() { l.carry(server, client) })
-	}
-}
-
-// carry passes on what is written, until the link is cut: then it only reads.
-func (l *link) carry(to io.Writer, from io.ReadCloser) {
-	buffer := make([]byte, 64<<10)
-	for {
-		n, err := from.Read(buffer)
-		l.mu.Lock()
-		isCut := l.isCut
-		l.mu.Unlock()
-		if !isCut && n > 0 {
-			_, werr := to.Write(buffer[:n])
-			err = errors.Join(err, werr)
-		}
-		if err != nil {
-			return
-		}
-	}
-}
-
-func (l *link) cut() {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	l.isCut = true
-}
-
-func (l *link) close() {
-	_ = l.listen.Close()
-	l.mu.Lock()
-	l.closed = true
-	for _, c := range l.conns {
-		_ = c.Close()
-	}
-	l.mu.Unlock()
-	l.work.Wait()
 }

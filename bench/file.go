@@ -24,13 +24,13 @@ var fileSystem = system{
 		return "file://" + folder, func() error { return os.RemoveAll(folder) }, err
 	},
 	watch: func(context.Context, string) (monitor, error) { return nobody{}, nil },
+	local: true,
 	peers: []peer{
 		{name: ours, open: openLocker},
 		{name: "flock(2)", open: openFlock, mute: true},
 	},
 	scenarios: []scenario{
-		{name: "uncontended", figures: uncontendedFigures, run: uncontended},
-		contended(4), contended(32), handovers, alone(crowds), alone(holding(10_000)),
+		uncontended, handoff, goroutines, alone(crowds), memory, alone(holding(10_000)), uniqueKeys,
 	},
 }
 

@@ -1,10 +1,9 @@
-// Command bench puts the same load on this library, on others, and on bare server commands, in interleaved rounds of
-// one run, and prints the medians with their ratio to this library. Only ratios within one run mean anything: the
-// machine's speed drifts.
+// Command bench compares this library with its peers in interleaved rounds and checks the results
+// against the budget in docs/performance.md. Compare only figures from the same run.
 //
-//	go run . [-server redis] [-scenario uncontended] [-peer locker,redislock] [-rounds 3] [-json] [-plots DIR]
+//	go run . [-server redis] [-scenario unique-keys] [-rtt 2ms] [-all] [-json] [-plots DIR]
 //
-// It starts private servers, unless -url names one.
+// It starts private servers, unless -url names one. A missed target does not affect the exit status.
 package main
 
 import (
@@ -20,24 +19,17 @@ import (
 	"path/filepath"
 	"runtime"
 	"slices"
-	"strings"
 	"time"
 )
 
-type settings struct {
-	servers, scenario, peers string
-	rounds                   int
-	url                      string
-	json                     bool
-	plots                    string
-	quick                    bool
-}
-
 func main() {
-	var s settings
-	flag.StringVar(&s.servers, "server", "", "only servers of these sorts, separated by commas: "+names(systems, system.title))
-	flag.StringVar(&s.scenario, "scenario", "", "only scenarios whose name contains this")
-	flag.StringVar(&s.peers, "peer", "", "only these peers, by name, separated by commas")
+	s := settings{rtts: []time.Duration{budgetRTT, 0}}
+	servers, scenarios, peers := knownNames()
+	flag.Var(&s.servers, "server", "comma-separated server `names`: "+servers.String())
+	flag.Var(&s.scenarios, "scenario", "comma-separated scenario `names`: "+scenarios.String())
+	flag.Var(&s.peers, "peer", "comma-separated peer `names`: "+peers.String())
+	flag.Func("rtt", "comma-separated round-trip `times` to add; 0 connects directly (default 2ms,0)", s.setRTTs)
+	flag.BoolVar(&s.all, "all", false, "include the servers, scenarios and peers that have no budget")
 	flag.IntVar(&s.rounds, "rounds", 3, "rounds of every scenario and peer, but for those that show the same each time; the median counts")
 	flag.StringVar(&s.url, "url", "", "use this server instead of a private one; needs -server")
 	flag.BoolVar(&s.json, "json", false, "print every round as JSON, a line for each scenario, instead of tables")
@@ -62,8 +54,12 @@ func main() {
 type result struct {
 	Server, Scenario, Figure, Unit, Peer string
 	Rounds                               []value
-	Error                                string `json:",omitempty"` // why it could not
-	lessIsMore                           bool
+	Error                                string        `json:",omitempty"` // why it could not
+	RTT                                  time.Duration // added round-trip time
+
+	system, peer string // names without versions
+	title        string
+	lessIsMore   bool
 }
 
 // value is a figure; not a number where something never happened.
@@ -87,100 +83,114 @@ func (r result) percentile(p int) float64 {
 	return percentile(values, p)
 }
 
-func run(ctx context.Context, s settings, out io.Writer) error {
-	if s.rounds < 1 {
-		return errors.New("-rounds must be at least 1")
-	}
-	if s.url != "" && !slices.ContainsFunc(systems, func(sys system) bool { return sys.name == s.servers }) {
-		return errors.New("-url needs -server with one of " + names(systems, system.title))
-	}
-	people := out
+// notes returns the writer for text that is not a result.
+func (s *settings) notes(out io.Writer) io.Writer {
 	if s.json {
-		people = os.Stderr
+		return os.Stderr
 	}
-	fmt.Fprintf(people, "%s/%s, %d processors, %s, medians of %d interleaved rounds\n",
+	return out
+}
+
+func run(ctx context.Context, s settings, out io.Writer) error {
+	if err := s.validate(); err != nil {
+		return err
+	}
+	fmt.Fprintf(s.notes(out), "%s/%s, %d processors, %s, medians of %d interleaved rounds\n",
 		runtime.GOOS, runtime.GOARCH, runtime.NumCPU(), runtime.Version(), s.rounds)
-	done := 0
+	var all []result
+	for _, rtt := range s.rtts {
+		for _, sys := range systems {
+			results, err := sys.measure(ctx, s, rtt, out)
+			if err != nil {
+				return fmt.Errorf("%s: %w", sys.name, err)
+			}
+			all = append(all, results...)
+		}
+	}
+	if len(all) == 0 {
+		return errors.New("nothing matches this combination of -server, -scenario, -peer and -rtt")
+	}
+	if err := printBudget(s.notes(out), all); err != nil || s.plots == "" {
+		return err
+	}
 	for _, sys := range systems {
-		if s.servers != "" && !slices.Contains(strings.Split(s.servers, ","), sys.name) {
+		own := slices.DeleteFunc(slices.Clone(all), func(r result) bool { return r.system != sys.name })
+		if len(own) == 0 {
 			continue
 		}
-		n, err := sys.measure(ctx, s, out)
-		if err != nil {
-			return fmt.Errorf("%s: %w", sys.name, err)
+		if err := plot(filepath.Join(s.plots, sys.name+".svg"), own); err != nil {
+			return err
 		}
-		done += n
-	}
-	if done == 0 {
-		return errors.New("no server, scenario or peer has such a name; peers: " + names(systems, func(sys system) string { return names(sys.peers, peer.title) }))
 	}
 	return nil
 }
 
-func (sys system) title() string { return sys.name }
-func (p peer) title() string     { return p.name }
-
-// names lists what there is to choose from.
-func names[T any](all []T, name func(T) string) string {
-	var list []string
-	for _, one := range all {
-		list = append(list, name(one))
+// measure runs the selected scenarios on one server with an added round-trip time.
+func (sys system) measure(ctx context.Context, s settings, rtt time.Duration, out io.Writer) (_ []result, err error) {
+	trials := s.trials(sys, rtt)
+	if len(trials) == 0 {
+		return nil, nil
 	}
-	return strings.Join(list, ", ")
-}
-
-// measure runs the scenarios on one server, and tells how many.
-func (sys system) measure(ctx context.Context, s settings, out io.Writer) (done int, err error) {
-	b := &bench{system: sys, url: s.url, quick: s.quick, rounds: s.rounds, run: time.Now().UnixMicro()}
+	b := &bench{system: sys, url: s.url, rtt: rtt, quick: s.quick, rounds: s.rounds, run: time.Now().UnixMicro()}
 	if b.url == "" {
 		var stop func() error
 		if b.url, stop, err = sys.start(ctx); err != nil {
-			return 0, err
+			return nil, err
 		}
 		defer func() { err = errors.Join(err, stop()) }()
 	}
-	if b.monitor, err = sys.watch(ctx, b.url); err != nil {
-		return 0, err
+	b.directURL = b.url
+	if rtt > 0 {
+		p, err := newProxy(ctx, b.directURL, rtt)
+		if err != nil {
+			return nil, err
+		}
+		defer p.close()
+		b.url = p.url
+		echo, err := measureRoundTrip(ctx, rtt)
+		if err != nil {
+			return nil, err
+		}
+		fmt.Fprintf(s.notes(out), "\n%s, %s: an echo through the proxy takes %v\n",
+			sys.name, networkName(rtt), echo.Round(time.Microsecond))
+	}
+	return b.runTrials(ctx, trials, func(results []result) error {
+		if s.json {
+			return json.NewEncoder(out).Encode(results)
+		}
+		return table(out, results)
+	})
+}
+
+// runTrials reports the results of each trial as it ends, and returns them all.
+func (b *bench) runTrials(ctx context.Context, trials []trial, report func([]result) error) (all []result, err error) {
+	if b.monitor, err = b.system.watch(ctx, b.directURL); err != nil {
+		return nil, err
 	}
 	defer func() { err = errors.Join(err, b.monitor.close()) }()
-	if b.server, err = b.monitor.version(ctx); err != nil {
-		return 0, err
+	version, err := b.monitor.version(ctx)
+	if err != nil {
+		return nil, err
 	}
-	b.server = sys.name + " " + b.server
-	var all []result
-	for _, sc := range sys.runs() {
-		peers := slices.DeleteFunc(slices.Clone(sys.peers), func(p peer) bool {
-			return p.floor && !sc.floors || sc.alone && p.name != ours || s.peers != "" && !slices.Contains(strings.Split(s.peers, ","), p.name)
-		})
-		if !strings.Contains(sc.name, s.scenario) || len(peers) == 0 {
-			continue
-		}
-		results := b.measure(ctx, sc, peers)
+	b.server = b.system.name + " " + version
+	for _, t := range trials {
+		results := b.measure(ctx, t.scenario, t.peers)
 		if err := ctx.Err(); err != nil {
-			return done, err
+			return nil, err
 		}
-		done++
+		if err := report(results); err != nil {
+			return nil, err
+		}
 		all = append(all, results...)
-		if s.json {
-			err = json.NewEncoder(out).Encode(results)
-		} else {
-			err = table(out, results)
-		}
-		if err != nil {
-			return done, err
-		}
 	}
-	if s.plots != "" && done > 0 {
-		err = plot(filepath.Join(s.plots, sys.name+".svg"), all)
-	}
-	return done, err
+	return all, nil
 }
 
 // recover waits until a server answers again that a peer may have overwhelmed, as by asking for thousands of connections.
 func (b *bench) recover(ctx context.Context) {
 	ctx, cancel := context.WithTimeout(ctx, longest)
 	defer cancel()
-	if m, err := b.system.watch(ctx, b.url); err == nil { // else the next peer says what is wrong
+	if m, err := b.system.watch(ctx, b.directURL); err == nil { // else the next peer says what is wrong
 		_ = b.monitor.close()
 		b.monitor = m
 	}
@@ -212,7 +222,11 @@ func (b *bench) measure(ctx context.Context, sc scenario, peers []peer) []result
 			}
 			for j, f := range sc.figures {
 				r := &results[j*len(peers)+i]
-				*r = result{b.server, sc.name, f.name, f.unit, p.label(), r.Rounds, failed[i], f.lessIsMore}
+				*r = result{
+					Server: b.server, RTT: b.rtt + sc.ownRTT, Scenario: sc.name, Figure: f.name, Unit: f.unit,
+					Peer: p.label(), Rounds: r.Rounds, Error: failed[i],
+					system: b.system.name, peer: p.name, title: sc.title, lessIsMore: f.lessIsMore,
+				}
 				if err == nil {
 					r.Rounds = append(r.Rounds, value(values[j]))
 				}

@@ -17,11 +17,15 @@ type system struct {
 	// watch looks at a server from outside of what is measured.
 	watch func(ctx context.Context, rawURL string) (monitor, error)
 	peers []peer
+	// reference names the peer that the budget compares with. It is empty if there is no budget.
+	reference string
+	// local is true if there is no network to delay.
+	local bool
 	// scenarios are its own; nil: those of all.
 	scenarios []scenario
 }
 
-var systems = []system{redisSystem, etcdSystem, postgresSystem, redlockSystem, fileSystem}
+var systems = []system{redisSystem, redlockSystem, etcdSystem, postgresSystem, fileSystem}
 
 func (sys system) runs() []scenario {
 	if sys.scenarios != nil {
@@ -48,8 +52,6 @@ type peer struct {
 	module string // of the library, if it is one
 	// open makes a client with connections of its own, as one process would. Its locks have this TTL.
 	open func(ctx context.Context, rawURL string, ttl time.Duration) (client, error)
-	// floor peers do not wait for a lock that is held: they run only where nobody else wants it.
-	floor bool
 	// mute peers never renew a lock, nor tell that it was lost.
 	mute bool
 }

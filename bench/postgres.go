@@ -31,10 +31,11 @@ var postgresSystem = system{
 		}
 		return s.URL, s.Stop, nil
 	},
-	watch: newPostgresMonitor,
+	watch:     newPostgresMonitor,
+	reference: "pg_advisory_lock",
 	peers: []peer{
 		{name: ours, open: openLocker},
-		{name: "locker without a sequence", open: func(ctx context.Context, rawURL string, ttl time.Duration) (client, error) {
+		{name: "locker-no-sequence", open: func(ctx context.Context, rawURL string, ttl time.Duration) (client, error) {
 			u, err := url.Parse(rawURL)
 			if err != nil {
 				return nil, err
@@ -45,29 +46,25 @@ var postgresSystem = system{
 			u.RawQuery = query.Encode()
 			return openLocker(ctx, u.String(), ttl)
 		}},
-		{name: "try + unlock", open: openAdvisory("SELECT pg_try_advisory_lock($1)"), floor: true, mute: true},
-		{name: "pg_advisory_lock + unlock", open: openAdvisory("SELECT pg_advisory_lock($1)::text = ''"), mute: true},
+		{name: "pg_advisory_lock", open: openAdvisory, mute: true},
 	},
 }
 
 // advisory is what programs write by hand: a connection of a pool takes a lock and keeps it. There is neither a TTL nor a token.
 type advisory struct {
 	pool    *pgxpool.Pool
-	take    string
 	patient time.Duration
 }
 
-func openAdvisory(take string) func(context.Context, string, time.Duration) (client, error) {
-	return func(ctx context.Context, rawURL string, ttl time.Duration) (client, error) {
-		config, err := pgxpool.ParseConfig(rawURL)
-		if err != nil {
-			return nil, err
-		}
-		config.MaxConns = 64 // room for every goroutine of a contended scenario but the greatest
-		pool, err := pgxpool.NewWithConfig(ctx, config)
-		// A holder whose link is cut keeps its lock for ever.
-		return &advisory{pool, take, 5 * ttl}, err
+func openAdvisory(ctx context.Context, rawURL string, ttl time.Duration) (client, error) {
+	config, err := pgxpool.ParseConfig(rawURL)
+	if err != nil {
+		return nil, err
 	}
+	config.MaxConns = 64 // room for every goroutine of a scenario
+	pool, err := pgxpool.NewWithConfig(ctx, config)
+	// A holder whose link is cut keeps its lock for ever.
+	return &advisory{pool, 5 * ttl}, err
 }
 
 func (c *advisory) lock(ctx context.Context, key string) (held, error) {
@@ -82,10 +79,9 @@ func (c *advisory) lock(ctx context.Context, key string) (held, error) {
 	if err != nil {
 		return held{}, fmt.Errorf("a connection of the pool: %w", err)
 	}
-	got := false
-	if err := conn.QueryRow(ctx, c.take, id).Scan(&got); err != nil || !got {
+	if _, err := conn.Exec(ctx, "SELECT pg_advisory_lock($1)", id); err != nil {
 		conn.Release()
-		return held{}, errors.Join(err, errors.New("held"))
+		return held{}, err
 	}
 	return held{unlock: func() error {
 		defer conn.Release()

@@ -35,17 +35,17 @@ var redisSystem = system{
 		}
 		return s.URL, s.Stop, nil
 	},
-	watch: newRedisMonitor,
+	watch:     newRedisMonitor,
+	reference: "rueidislock",
 	peers: []peer{
 		{name: ours, open: openLocker},
-		{name: "SET NX PX, DEL", open: openBareRedis, floor: true, mute: true},
 		{name: "redislock", module: "github.com/bsm/redislock", open: openRedislock, mute: true},
 		{name: "redsync", module: "github.com/go-redsync/redsync/v4", open: openRedsync, mute: true},
 		{name: "rueidislock", module: "github.com/redis/rueidis", open: openRueidislock},
 	},
 }
 
-// openRedis makes the client that the three peers on go-redis share, with that library's own settings.
+// openRedis makes the client that the peers on go-redis share, with that library's own settings.
 func openRedis(rawURL string) (*redis.Client, error) {
 	opts, err := redis.ParseURL(rawURL)
 	if err != nil {
@@ -54,26 +54,6 @@ func openRedis(rawURL string) (*redis.Client, error) {
 	opts.PoolSize = 64 // room for every goroutine of a contended scenario
 	return redis.NewClient(opts), nil
 }
-
-type bareRedis struct {
-	*redis.Client
-	ttl time.Duration
-}
-
-func openBareRedis(_ context.Context, rawURL string, ttl time.Duration) (client, error) {
-	c, err := openRedis(rawURL)
-	return bareRedis{c, ttl}, err
-}
-
-func (c bareRedis) lock(ctx context.Context, key string) (held, error) {
-	got, err := c.SetNX(ctx, key, "me", c.ttl).Result()
-	if err == nil && !got {
-		err = errors.New("held")
-	}
-	return held{unlock: func() error { return c.Del(context.WithoutCancel(ctx), key).Err() }}, err
-}
-
-func (c bareRedis) close() error { return c.Close() }
 
 type redislockClient struct {
 	redis *redis.Client
@@ -146,6 +126,8 @@ func openRueidislock(_ context.Context, rawURL string, ttl time.Duration) (clien
 		KeyValidity:    ttl,
 		ExtendInterval: ttl / 2, // the library's own default
 		NoLoopTracking: true,
+		// After an attempt times out (20 ms by default), the library can wait forever for a free key.
+		TryNextAfter: ttl,
 	})
 	return rueidislockClient{l}, err
 }

@@ -34,16 +34,17 @@ var redlockSystem = system{
 	watch: func(ctx context.Context, rawURL string) (monitor, error) {
 		return newRedisMonitor(ctx, "redis://"+redlockHosts(rawURL)[0])
 	},
+	reference: "redsync",
 	peers: []peer{
 		{name: ours, open: openLocker},
 		{name: "redsync", module: "github.com/go-redsync/redsync/v4", open: openRedsyncOnAll(false), mute: true},
 		{name: "redsync-failfast", module: "github.com/go-redsync/redsync/v4", open: openRedsyncOnAll(true), mute: true},
 	},
 	scenarios: []scenario{
-		{name: "uncontended", figures: uncontendedFigures, run: uncontended},
-		{name: "uncontended, one server hangs", figures: uncontendedFigures, run: oneHangs},
-		killed,
-		contended(4), contended(32), contended(256), eight, waiting(1), handovers, alone(crowds), alone(holding(10_000)),
+		uncontended,
+		{name: "hung-server", title: "uncontended, one server hangs", figures: latencyFigures, run: oneHangs},
+		killed, handoff, roundTrips, goroutines, processes,
+		waiting(1), alone(crowds), memory, alone(holding(10_000)), uniqueKeys,
 	},
 }
 
@@ -82,16 +83,8 @@ func oneHangs(ctx context.Context, b *bench, p peer) (figures []float64, err err
 		closeAll()
 	}()
 	key := b.key()
-	var times []float64
-	end := time.Now().Add(b.short(2 * time.Second)) // some wait for the hung one every time
-	for len(times) == 0 || time.Now().Before(end) {
-		start := time.Now()
-		if err := pair(ctx, clients[0], key); err != nil {
-			return nil, err
-		}
-		times = append(times, float64(time.Since(start))/float64(time.Microsecond))
-	}
-	return []float64{percentile(times, 50)}, nil
+	median, err := medianTime(b.short(2*time.Second), func() error { return pair(ctx, clients[0], key) })
+	return []float64{milliseconds(median)}, err
 }
 
 // redlockHosts are the hosts of a URL, which the standard library takes for one.

@@ -8,6 +8,7 @@ import (
 	"os"
 	"strings"
 	"text/tabwriter"
+	"time"
 )
 
 // table prints the results of one scenario.
@@ -25,7 +26,7 @@ func table(out io.Writer, results []result) error {
 			continue
 		}
 		ratio := ""
-		if all := we.over(r); len(all) > 0 && we.Peer == ours {
+		if all := we.over(r); len(all) > 0 && we.Peer == ours && r.Peer != ours {
 			ratio = fmt.Sprintf("locker / it: %.2f (%.2f to %.2f)", percentile(all, 50), percentile(all, 0), percentile(all, 100))
 		}
 		spread := ""
@@ -53,7 +54,14 @@ func (r result) heading() string {
 	if r.lessIsMore {
 		better = "less is better"
 	}
-	return fmt.Sprintf("%s, %s: %s (%s)", r.Server, r.Scenario, r.Figure, better)
+	return fmt.Sprintf("%s, %s, %s: %s (%s)", r.Server, networkName(r.RTT), r.title, r.Figure, better)
+}
+
+func networkName(rtt time.Duration) string {
+	if rtt == 0 {
+		return "loopback"
+	}
+	return "+" + rtt.String()
 }
 
 // text is the median for people.

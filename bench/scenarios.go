@@ -20,11 +20,13 @@ const (
 
 // A scenario puts one load on one peer and returns figures, the same for every peer and round.
 type scenario struct {
-	name    string
+	name    string // for the -scenario flag
+	title   string
 	figures []figure
-	floors  bool // whether bare floors can run it
-	alone   bool // only this library is tried
-	steady  bool // shows the same in each round: one is enough
+	delayed bool          // also runs with an added round-trip time
+	ownRTT  time.Duration // added by the scenario itself
+	alone   bool          // only this library is tried
+	steady  bool          // shows the same in each round: one is enough
 	run     func(ctx context.Context, b *bench, p peer) ([]float64, error)
 }
 
@@ -34,43 +36,72 @@ type figure struct {
 	lessIsMore bool
 }
 
-var uncontendedFigures = []figure{{"acquire + release, p50", "µs", true}}
+var (
+	latency           = figure{"median time", "ms", true}
+	lockTrips         = figure{"round trips to acquire and release", "", true}
+	handoffTrips      = figure{"round trips per handoff", "", true}
+	throughput        = figure{"throughput", "locks/s", false}
+	unfairness        = figure{"most / fewest turns of a goroutine", "", true}
+	starved           = figure{"goroutines without a turn", "", true}
+	heapPerLock       = figure{"heap bytes per lock", "", true}
+	goroutinesPerLock = figure{"goroutines per lock", "", true}
 
+	latencyFigures    = []figure{latency}
+	throughputFigures = []figure{throughput, unfairness, starved}
+)
+
+// Scenarios that leave many keys behind come last: they delay Redis's search for expired keys,
+// on which some peers depend after a fault.
 var scenarios = []scenario{
-	{name: "uncontended", figures: uncontendedFigures, floors: true, run: uncontended},
-	// Before the loads: some hear of a dead holder when Redis has found the expired key, which takes long among many.
-	killed,
-	{
-		name: "a holder's link is cut",
+	uncontended, killed, partitioned, handoff, roundTrips, goroutines, processes,
+	waiting(1), waiting(10), crowds, memory, holding(50_000), uniqueKeys,
+}
+
+var (
+	uncontended = scenario{
+		name: "uncontended", title: "uncontended acquire and release",
+		figures: latencyFigures, delayed: true, run: runUncontended,
+	}
+	handoff = scenario{
+		name: "handoff", title: "handoff to another client",
+		figures: latencyFigures, delayed: true, run: runHandoff,
+	}
+	roundTrips = scenario{
+		name: "round-trips", title: "one lock at a time",
+		figures: []figure{lockTrips, handoffTrips},
+		ownRTT:  countingRTT, alone: true, steady: true, run: runRoundTrips,
+	}
+	goroutines = scenario{
+		name: "goroutines", title: "32 goroutines on one key",
+		figures: throughputFigures, delayed: true, run: runGoroutines,
+	}
+	processes = scenario{
+		name: "processes", title: "8 processes of 4 goroutines on one key",
+		figures: throughputFigures, delayed: true, run: runProcesses,
+	}
+	uniqueKeys = scenario{
+		name: "unique-keys", title: "64 goroutines, a new key each time",
+		figures: []figure{throughput}, delayed: true, run: runUniqueKeys,
+	}
+	memory = scenario{
+		name: "memory", title: "1000 locks held by one client",
+		figures: []figure{heapPerLock, goroutinesPerLock}, alone: true, steady: true,
+		run: func(ctx context.Context, b *bench, p peer) ([]float64, error) {
+			return hold(ctx, b, p, b.small(1000, 50), 0)
+		},
+	}
+	killed = scenario{
+		name: "killed", title: "a holder is killed",
+		figures: []figure{{"until the next holder, share of the TTL", "", true}},
+		run:     crash,
+	}
+	partitioned = scenario{
+		name: "partitioned", title: "a holder is partitioned",
 		figures: []figure{
 			{"until it is told, share of the TTL", "", true},
 			{"told before the next holder has the lock, at least", "ms", false},
 		},
 		run: lossNotice,
-	},
-	contended(4), contended(32), contended(256),
-	eight,
-	waiting(1), waiting(10),
-	crowds,
-	handovers,
-	// At the end: servers may keep what they know of so many locks, and be slower to find what has expired.
-	holding(1000), holding(50_000),
-}
-
-var (
-	killed = scenario{
-		name:    "a holder is killed",
-		figures: []figure{{"until the next holder, share of the TTL", "", true}},
-		run:     crash,
-	}
-	eight = scenario{
-		name: "8 processes of 4 goroutines, one key",
-		figures: []figure{
-			{"pairs per second", "/s", false},
-			{"luckiest / unluckiest goroutine", "", true},
-			{"server commands per pair", "", true},
-		},
-		run: processes,
 	}
 )
 
@@ -81,16 +112,11 @@ func alone(sc scenario) scenario {
 }
 
 var crowds = scenario{
-	name:    "1000 goroutines of 100 clients wait for one key",
+	name:    "crowd",
+	title:   "1000 goroutines of 100 clients wait for one key",
 	figures: []figure{{"server commands while all wait", "/s", true}, {"one turn of each after the other, per turn", "µs", true}},
 	steady:  true,
 	run:     crowd,
-}
-
-var handovers = scenario{
-	name:    "release to the next client holding",
-	figures: []figure{{"p50", "ms", true}, {"p99", "ms", true}},
-	run:     handover,
 }
 
 func pair(ctx context.Context, c client, key string) error {
@@ -101,104 +127,16 @@ func pair(ctx context.Context, c client, key string) error {
 	return lock.unlock()
 }
 
-func uncontended(ctx context.Context, b *bench, p peer) ([]float64, error) {
-	clients, closeAll, err := b.open(ctx, p, 1, longTTL)
-	if err != nil {
-		return nil, err
-	}
-	defer closeAll()
-	key := b.key()
-	warmUp, pairs := b.small(200, 10), b.small(3000, 50)
-	times := make([]float64, 0, pairs)
-	for i := range warmUp + pairs {
-		start := time.Now()
-		if err := pair(ctx, clients[0], key); err != nil {
-			return nil, err
-		}
-		if i >= warmUp {
-			times = append(times, float64(time.Since(start))/float64(time.Microsecond))
-		}
-	}
-	return []float64{percentile(times, 50)}, nil
-}
-
-// contended has goroutines of one client take the same lock in turn.
-func contended(goroutines int) scenario {
-	return scenario{
-		name:    fmt.Sprintf("%d goroutines of one process, one key", goroutines),
-		figures: []figure{{"pairs per second", "/s", false}, {"luckiest / unluckiest goroutine", "", true}},
-		run: func(ctx context.Context, b *bench, p peer) ([]float64, error) {
-			clients, closeAll, err := b.open(ctx, p, 1, longTTL)
-			if err != nil {
-				return nil, err
-			}
-			defer closeAll()
-			var connect errgroup.Group
-			for range goroutines {
-				key := b.key()
-				connect.Go(func() (err error) {
-					for i := 0; i < 10 && err == nil; i++ {
-						err = pair(ctx, clients[0], key)
-					}
-					return err
-				})
-			}
-			if err := connect.Wait(); err != nil {
-				return nil, err
-			}
-			span := b.short(2 * time.Second)
-			shares, err := contend(ctx, clients[0], b.key(), goroutines, span)
-			if err != nil {
-				return nil, err
-			}
-			total, luck := spread(shares)
-			return []float64{total / span.Seconds(), luck}, nil
-		},
-	}
-}
-
-// contend takes and releases a lock in several goroutines for a while, and tells how often each had it.
-func contend(ctx context.Context, c client, key string, goroutines int, span time.Duration) ([]float64, error) {
-	// The end of the span ends waits too: some libraries let a waiter starve beyond it.
-	during, cancel := context.WithTimeout(ctx, span)
-	defer cancel()
-	shares := make([]float64, goroutines)
-	var loops errgroup.Group
-	for i := range shares {
-		loops.Go(func() error {
-			for during.Err() == nil {
-				lock, err := c.lock(during, key)
-				if err == nil {
-					shares[i]++
-					err = lock.unlock()
-				}
-				if err != nil && during.Err() == nil {
-					return err
-				}
-			}
-			return nil
-		})
-	}
-	return shares, loops.Wait()
-}
-
-// spread is the sum of the shares, and how much luckier the luckiest was than the unluckiest.
-func spread(shares []float64) (total, luck float64) {
-	for _, n := range shares {
-		total += n
-	}
-	return total, slices.Max(shares) / max(1, slices.Min(shares))
-}
-
 // waiting has 50 clients wait for the same keys, each for all of them.
 func waiting(keys int) scenario {
 	const waiters = 50
-	name := fmt.Sprintf("%d clients wait for %d keys", waiters, keys)
+	title := fmt.Sprintf("%d clients wait for %d keys", waiters, keys)
 	if keys == 1 {
-		name = fmt.Sprintf("%d clients wait for one key", waiters)
+		title = fmt.Sprintf("%d clients wait for one key", waiters)
 	}
 	return scenario{
-		name:   name,
+		name:   fmt.Sprint("waiting-", keys),
+		title:  title,
 		steady: true,
 		figures: []figure{
 			{"server commands per client", "/s", true},
@@ -297,41 +235,6 @@ func crowd(ctx context.Context, b *bench, p peer) ([]float64, error) {
 	}, err
 }
 
-func handover(ctx context.Context, b *bench, p peer) ([]float64, error) {
-	ctx, cancel := context.WithCancel(ctx)
-	defer cancel()
-	clients, closeAll, err := b.open(ctx, p, 2, longTTL)
-	if err != nil {
-		return nil, err
-	}
-	defer closeAll()
-	key := b.key()
-	var gaps []float64
-	holder, next := clients[0], clients[1]
-	for range b.small(100, 5) {
-		lock, err := holder.lock(ctx, key)
-		if err != nil {
-			return nil, err
-		}
-		granted := await(ctx, next, key)
-		settle(ctx, b.short(120*time.Millisecond)) // the other one waits by now; etcd serves some who are new every 100 ms only
-		released := time.Now()
-		if err := lock.unlock(); err != nil {
-			return nil, err
-		}
-		g := <-granted
-		if g.err != nil {
-			return nil, g.err
-		}
-		gaps = append(gaps, float64(g.at.Sub(released))/float64(time.Millisecond))
-		if err := g.lock.unlock(); err != nil {
-			return nil, err
-		}
-		holder, next = next, holder
-	}
-	return []float64{percentile(gaps, 50), percentile(gaps, 99)}, nil
-}
-
 // grant is how a wait ended.
 type grant struct {
 	at   time.Time
@@ -352,22 +255,24 @@ func await(ctx context.Context, c client, key string) <-chan grant {
 // holding has one client hold many locks.
 func holding(locks int) scenario {
 	return scenario{
-		name:   fmt.Sprintf("%d locks held by one client", locks),
+		name:   "holding",
+		title:  fmt.Sprintf("%d locks held by one client", locks),
 		steady: true,
 		figures: []figure{
-			{"heap per lock", "B", true},
-			{"goroutines per lock", "", true},
+			heapPerLock,
+			goroutinesPerLock,
 			{"connections", "", true},
 			{"server commands", "/s", true},
 			{"processor time of the server", "ms/s", true},
 		},
 		run: func(ctx context.Context, b *bench, p peer) ([]float64, error) {
-			return hold(ctx, b, p, b.small(locks, 50))
+			return hold(ctx, b, p, b.small(locks, 50), b.short(longTTL)) // two or three heartbeats of each
 		},
 	}
 }
 
-func hold(ctx context.Context, b *bench, p peer, n int) ([]float64, error) {
+// hold measures the memory of n held locks and, unless span is zero, the load on the server.
+func hold(ctx context.Context, b *bench, p peer, n int, span time.Duration) ([]float64, error) {
 	before, err := b.monitor.connections(ctx)
 	if err != nil {
 		return nil, err
@@ -378,17 +283,7 @@ func hold(ctx context.Context, b *bench, p peer, n int) ([]float64, error) {
 	}
 	defer closeAll()
 	const atOnce = 32
-	var warm errgroup.Group // connections and their buffers are not locks
-	for range atOnce {
-		key := b.key()
-		warm.Go(func() (err error) {
-			for i := 0; i < 20 && err == nil; i++ {
-				err = pair(ctx, clients[0], key)
-			}
-			return err
-		})
-	}
-	if err := warm.Wait(); err != nil {
+	if err := b.warmUp(ctx, clients[0], atOnce); err != nil { // connections and their buffers are not locks
 		return nil, err
 	}
 	prefix := b.key()
@@ -411,10 +306,9 @@ func hold(ctx context.Context, b *bench, p peer, n int) ([]float64, error) {
 	var commands int64
 	var after int
 	var work time.Duration
-	span := b.short(longTTL) // two or three heartbeats of each
 	if err == nil {
 		heapHeld, goroutinesHeld = footprint()
-		if after, err = b.monitor.connections(ctx); err == nil {
+		if after, err = b.monitor.connections(ctx); err == nil && span > 0 {
 			commands, work, err = b.load(ctx, span)
 		}
 	}

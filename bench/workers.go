@@ -105,7 +105,7 @@ func work(ctx context.Context, text string, in io.Reader, out io.Writer) error {
 	}
 	orders := bufio.NewScanner(in)
 	for orders.Scan() { // each line is an order to contend
-		shares, err := contend(ctx, c, j.Keys[0], j.Goroutines, j.Span)
+		shares, err := contend(ctx, c, func() string { return j.Keys[0] }, j.Goroutines, j.Span)
 		if err == nil {
 			err = json.NewEncoder(out).Encode(shares)
 		}
@@ -125,11 +125,10 @@ func findPeer(server, name string) (peer, error) {
 	return peer{}, fmt.Errorf("no peer %q on %q", name, server)
 }
 
-// processes has several processes contend for one key, once to count pairs and once to count commands, because a server
-// that is watched is slower.
-func processes(ctx context.Context, b *bench, p peer) ([]float64, error) {
+// runProcesses has several processes contend for one key.
+func runProcesses(ctx context.Context, b *bench, p peer) ([]float64, error) {
 	const goroutines = 4
-	span := b.short(3 * time.Second)
+	span := b.short(1500 * time.Millisecond)
 	workers := make([]*worker, b.small(8, 2))
 	key := b.key()
 	for i := range workers {
@@ -149,27 +148,7 @@ func processes(ctx context.Context, b *bench, p peer) ([]float64, error) {
 	if err != nil {
 		return nil, err
 	}
-	pairs, luck := spread(shares)
-	type count struct {
-		commands int64
-		err      error
-	}
-	counted := make(chan count, 1)
-	go func() {
-		n, err := b.monitor.commands(ctx, span+500*time.Millisecond)
-		counted <- count{n, err}
-	}()
-	settle(ctx, 100*time.Millisecond) // it watches
-	watched, err := together(workers)
-	if err != nil {
-		return nil, err
-	}
-	c := <-counted
-	if c.err != nil {
-		return nil, c.err
-	}
-	pairsWatched, _ := spread(watched)
-	return []float64{pairs / span.Seconds(), luck, float64(c.commands) / max(1, pairsWatched)}, nil
+	return throughputValues(shares, span), nil
 }
 
 // together lets all workers contend at the same time.

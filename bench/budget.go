@@ -1,0 +1,93 @@
+package main
+
+import (
+	"fmt"
+	"io"
+	"math"
+	"slices"
+	"text/tabwriter"
+	"time"
+)
+
+// budgetRTT is the added round-trip time at which the budget applies.
+const budgetRTT = 2 * time.Millisecond
+
+// A target bounds one figure of this library.
+type target struct {
+	rtt      time.Duration
+	scenario string
+	figure   figure
+	ratio    bool    // the limit applies to the ratio to the server's reference peer
+	limit    float64 // an upper bound if less is better, otherwise a lower bound
+}
+
+var budget = []target{
+	{rtt: budgetRTT, scenario: uncontended.name, figure: latency, ratio: true, limit: 1.1},
+	{rtt: countingRTT, scenario: roundTrips.name, figure: lockTrips, limit: 2},
+	{rtt: countingRTT, scenario: roundTrips.name, figure: handoffTrips, limit: 2},
+	{rtt: budgetRTT, scenario: goroutines.name, figure: throughput, ratio: true, limit: 1},
+	{rtt: budgetRTT, scenario: processes.name, figure: throughput, ratio: true, limit: 0.9},
+	{rtt: budgetRTT, scenario: processes.name, figure: starved, limit: 0},
+	{rtt: budgetRTT, scenario: uniqueKeys.name, figure: throughput, ratio: true, limit: 1},
+	{scenario: uncontended.name, figure: latency, ratio: true, limit: 2},
+	{scenario: memory.name, figure: heapPerLock, limit: 3000},
+	{scenario: memory.name, figure: goroutinesPerLock, limit: 0},
+}
+
+// value returns the bounded figure, or NaN if the run failed. It reports whether there was a run.
+func (t target) value(sys system, results []result) (float64, bool) {
+	find := func(peer string) int {
+		return slices.IndexFunc(results, func(r result) bool {
+			return r.system == sys.name && r.peer == peer &&
+				r.RTT == t.rtt && r.Scenario == t.scenario && r.Figure == t.figure.name
+		})
+	}
+	we, they := find(ours), find(sys.reference)
+	switch {
+	case sys.reference == "" || we < 0 || t.ratio && they < 0:
+		return 0, false
+	case results[we].Error != "":
+		return math.NaN(), true
+	case t.ratio:
+		return percentile(results[we].over(results[they]), 50), true
+	}
+	return results[we].median(), true
+}
+
+func (t target) metBy(v float64) bool {
+	if t.scenario == roundTrips.name || t.figure == goroutinesPerLock {
+		v = math.Round(v) // these estimate whole numbers and include some overhead
+	}
+	if t.figure.lessIsMore {
+		return v <= t.limit
+	}
+	return v >= t.limit
+}
+
+// printBudget prints a line for each target that the results cover.
+func printBudget(out io.Writer, results []result) error {
+	w := tabwriter.NewWriter(out, 0, 0, 2, ' ', 0)
+	heading := "\nBudget\n"
+	for _, sys := range systems {
+		for _, t := range budget {
+			v, ok := t.value(sys, results)
+			if !ok {
+				continue
+			}
+			name, bound, verdict := t.figure.name, "at least", "MISSED"
+			if t.ratio {
+				name += " / " + sys.reference
+			}
+			if t.figure.lessIsMore {
+				bound = "at most"
+			}
+			if t.metBy(v) {
+				verdict = "met"
+			}
+			fmt.Fprintf(w, "%s  %s\t%s\t%s\t%s\t%.2f\t%s %v\t%s\n",
+				heading, sys.name, networkName(t.rtt), t.scenario, name, v, bound, t.limit, verdict)
+			heading = ""
+		}
+	}
+	return w.Flush()
+}

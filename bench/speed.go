@@ -1,0 +1,176 @@
+package main
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"sync/atomic"
+	"time"
+
+	"golang.org/x/sync/errgroup"
+)
+
+func runUncontended(ctx context.Context, b *bench, p peer) ([]float64, error) {
+	c, err := p.open(ctx, b.url, longTTL)
+	if err != nil {
+		return nil, err
+	}
+	defer func() { _ = c.close() }()
+	if err := b.warmUp(ctx, c, 1); err != nil {
+		return nil, err
+	}
+	key := b.key()
+	median, err := medianTime(b.short(500*time.Millisecond), func() error { return pair(ctx, c, key) })
+	return []float64{milliseconds(median)}, err
+}
+
+// medianTime calls f repeatedly for span and returns the median duration of a call.
+func medianTime(span time.Duration, f func() error) (time.Duration, error) {
+	var times []float64
+	for end := time.Now().Add(span); len(times) == 0 || time.Now().Before(end); {
+		start := time.Now()
+		if err := f(); err != nil {
+			return 0, err
+		}
+		times = append(times, float64(time.Since(start)))
+	}
+	return time.Duration(percentile(times, 50)), nil
+}
+
+func milliseconds(d time.Duration) float64 { return d.Seconds() * 1000 }
+
+// warmUp makes c open the connections that it needs for n concurrent calls.
+func (b *bench) warmUp(ctx context.Context, c client, n int) error {
+	var group errgroup.Group
+	for range n {
+		key := b.key()
+		group.Go(func() (err error) {
+			for i := 0; i < 10 && err == nil; i++ {
+				err = pair(ctx, c, key)
+			}
+			return err
+		})
+	}
+	return group.Wait()
+}
+
+func runGoroutines(ctx context.Context, b *bench, p peer) ([]float64, error) {
+	key := b.key()
+	return b.runConcurrently(ctx, p, 32, func() string { return key })
+}
+
+func runUniqueKeys(ctx context.Context, b *bench, p peer) ([]float64, error) {
+	prefix := b.key()
+	var n atomic.Int64
+	return b.runConcurrently(ctx, p, 64, func() string { return fmt.Sprint(prefix, "/", n.Add(1)) })
+}
+
+// runConcurrently measures n goroutines that share one client.
+func (b *bench) runConcurrently(ctx context.Context, p peer, n int, key func() string) ([]float64, error) {
+	c, err := p.open(ctx, b.url, longTTL)
+	if err != nil {
+		return nil, err
+	}
+	defer func() { _ = c.close() }()
+	if err := b.warmUp(ctx, c, n); err != nil {
+		return nil, err
+	}
+	span := b.short(time.Second)
+	turns, err := contend(ctx, c, key, n, span)
+	return throughputValues(turns, span), err
+}
+
+// throughputValues converts each goroutine's number of turns to the values of throughputFigures.
+func throughputValues(turns []float64, span time.Duration) []float64 {
+	var total, none float64
+	for _, n := range turns {
+		total += n
+		if n == 0 {
+			none++
+		}
+	}
+	return []float64{total / span.Seconds(), slices.Max(turns) / max(1, slices.Min(turns)), none}
+}
+
+// contend takes and releases a lock in several goroutines for a while, and tells how often each had it.
+func contend(ctx context.Context, c client, key func() string, goroutines int, span time.Duration) ([]float64, error) {
+	// The end of the span ends waits too: some libraries let a waiter starve beyond it.
+	during, cancel := context.WithTimeout(ctx, span)
+	defer cancel()
+	shares := make([]float64, goroutines)
+	var loops errgroup.Group
+	for i := range shares {
+		loops.Go(func() error {
+			for during.Err() == nil {
+				lock, err := c.lock(during, key())
+				if err == nil {
+					shares[i]++
+					err = lock.unlock()
+				}
+				if err != nil && during.Err() == nil {
+					return err
+				}
+			}
+			return nil
+		})
+	}
+	return shares, loops.Wait()
+}
+
+func runHandoff(ctx context.Context, b *bench, p peer) ([]float64, error) {
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	clients, closeAll, err := b.open(ctx, p, 2, longTTL)
+	if err != nil {
+		return nil, err
+	}
+	defer closeAll()
+	key := b.key()
+	var gaps []float64
+	holder, next := clients[0], clients[1]
+	for range b.small(9, 3) {
+		lock, err := holder.lock(ctx, key)
+		if err != nil {
+			return nil, err
+		}
+		granted := await(ctx, next, key)
+		// Let the other client start to wait. etcd can take 100 ms to activate a new watch.
+		settle(ctx, 120*time.Millisecond+10*b.rtt)
+		released := time.Now()
+		if err := lock.unlock(); err != nil {
+			return nil, err
+		}
+		g := <-granted
+		if g.err != nil {
+			return nil, g.err
+		}
+		gaps = append(gaps, milliseconds(g.at.Sub(released)))
+		if err := g.lock.unlock(); err != nil {
+			return nil, err
+		}
+		holder, next = next, holder
+	}
+	return []float64{percentile(gaps, 50)}, nil
+}
+
+// countingRTT is so long that elapsed time consists almost entirely of round trips.
+const countingRTT = 40 * time.Millisecond
+
+func runRoundTrips(ctx context.Context, b *bench, p peer) ([]float64, error) {
+	slow, err := newProxy(ctx, b.directURL, countingRTT)
+	if err != nil {
+		return nil, err
+	}
+	defer slow.close()
+	distant := &bench{url: slow.url, rtt: countingRTT, quick: b.quick, run: time.Now().UnixMicro()}
+	lockTime, err := runUncontended(ctx, distant, p)
+	if err != nil {
+		return nil, err
+	}
+	handoffTime, err := runHandoff(ctx, distant, p)
+	if err != nil {
+		return nil, err
+	}
+	trip := milliseconds(countingRTT)
+	return []float64{lockTime[0] / trip, handoffTime[0] / trip}, nil
+}

@@ -185,6 +185,10 @@ func TestEachCheckHasFailed(t *testing.T) {
 			proven[name] = true
 		}
 	}
+	proven["interleaved-at-expiry"] = true // by TestServerSideRaceIsCaughtWithPollingWaiters
+	for _, planted := range plantedBugs {
+		proven[planted.check] = true
+	}
 	for name := range brokenClusters {
 		proven[name] = true
 	}

@@ -8,6 +8,8 @@ func allChecks() []check {
 	return slices.Concat(
 		networkChecks, // first of all, that the faults are real
 		contractChecks,
+		interleaveChecks,
+		parameterChecks,
 		cleanupChecks,
 		exclusionChecks,
 		expiryChecks,

@@ -29,7 +29,7 @@ type check struct {
 	long   bool   // takes several TTLs: begins before the others
 	run    func(t *trial)
 
-	background bool            // mostly idle: runs alongside all checks that do not hurt the server
+	background bool            // mostly idle: takes no slot, and runs alongside the concurrent checks
 	othersDone <-chan struct{} // set for a background check; closed when those have finished
 }
 
@@ -94,8 +94,6 @@ func schedule(checks []check, atOnce int, run func(check)) {
 func work(checks []check, atOnce int, run func(check)) {
 	var wg, background sync.WaitGroup
 	othersDone := make(chan struct{})
-	defer background.Wait()
-	defer close(othersDone)
 	for _, r := range checks {
 		if r.background {
 			r.othersDone = othersDone
@@ -115,6 +113,8 @@ func work(checks []check, atOnce int, run func(check)) {
 		}
 	}
 	wg.Wait()
+	close(othersDone)
+	background.Wait()
 	for _, r := range checks {
 		if r.alone {
 			run(r)

@@ -1,0 +1,216 @@
+package checks
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"strings"
+	"sync"
+	"time"
+
+	"github.com/locker/locker"
+)
+
+// sharedLabel is the Holder of every contender, as it would be for replicas of one service.
+const sharedLabel = "worker"
+
+func sameLabel(req *locker.Request) { req.Holder = sharedLabel }
+
+// contender is a Locker with a name for timelines.
+type contender struct {
+	locker.Locker
+	name string
+}
+
+func (t *trial) contender(name string) contender {
+	l, _ := t.open()
+	return contender{l, name}
+}
+
+// ledger makes calls on one key and verifies that valid leases never overlap and that their tokens
+// increase. A lease counts from after it was returned until Start + TTL, or until just before its
+// release. Delays only shrink that interval, so a slow machine cannot cause a violation.
+type ledger struct {
+	t     *trial
+	key   string
+	title string
+	began time.Time
+
+	mu       sync.Mutex
+	claims   map[string]locker.Lease // unreleased leases, by contender
+	newest   locker.Lease            // the lease with the highest token
+	resets   map[string]time.Time    // when a disconnect last freed a contender's leases
+	timeline []string
+}
+
+func (t *trial) ledger(title string) *ledger {
+	return &ledger{
+		t: t, key: t.key(word(8)), title: title, began: time.Now(),
+		claims: make(map[string]locker.Lease), resets: make(map[string]time.Time),
+	}
+}
+
+// remaining returns how long a lease is still valid. It is negative after expiry.
+func remaining(lease locker.Lease) time.Duration { return early(lease, time.Now()) }
+
+// note adds an event to the timeline.
+func (l *ledger) note(format string, args ...any) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	event := fmt.Sprintf("  %7.3fs  %s", time.Since(l.began).Seconds(), fmt.Sprintf(format, args...))
+	l.timeline = append(l.timeline, event)
+}
+
+// violation fails the check, unless it has failed already. The caller holds l.mu.
+func (l *ledger) violation(class Class, format string, args ...any) {
+	if !l.t.failed() {
+		l.t.Errorf(class, "%s\n%s:\n%s", fmt.Sprintf(format, args...), l.title, strings.Join(l.timeline, "\n"))
+	}
+}
+
+// record verifies a lease that op has just returned to c.
+func (l *ledger) record(c contender, op string, lease locker.Lease) {
+	until := lease.Start.Add(lease.TTL).Sub(l.began).Seconds()
+	l.note("%s's %s returns token %d, valid until %.3fs", c.name, op, lease.Token, until)
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if lease.Start.Before(l.resets[c.name]) {
+		return
+	}
+	if remaining(lease) > 0 {
+		for name, other := range l.claims {
+			if left := remaining(other); other.ID != lease.ID && left > 0 {
+				l.violation(Exclusion, "two holders: %s got the key while %s's lease was valid for another %v",
+					c.name, name, left.Round(time.Millisecond))
+			}
+		}
+		if l.newest.ID != "" && l.newest.ID != lease.ID && lease.Token <= l.newest.Token {
+			l.violation(Fencing, "%s got a valid lease with token %d after token %d was issued",
+				c.name, lease.Token, l.newest.Token)
+		}
+	}
+	l.claims[c.name] = lease
+	if lease.Token > l.newest.Token {
+		l.newest = lease
+	}
+}
+
+// claim returns c's latest unreleased lease, which may have expired.
+func (l *ledger) claim(c contender) (locker.Lease, bool) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	lease, ok := l.claims[c.name]
+	return lease, ok
+}
+
+// forfeit ends c's claim to the key.
+func (l *ledger) forfeit(c contender) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	delete(l.claims, c.name)
+}
+
+// disconnect resets c's connections. If the backend declares that this frees locks, c's leases from
+// before the reset no longer count, including one that a call is about to return.
+func (l *ledger) disconnect(c contender, net *Network) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	net.Reset()
+	if l.t.caps.EarlyFree&locker.EarlyFreeDisconnect != 0 {
+		delete(l.claims, c.name)
+		l.resets[c.name] = time.Now()
+	}
+}
+
+func (l *ledger) request(d time.Duration) locker.Request {
+	return l.t.request(l.key, ttl(d), noWait, sameLabel)
+}
+
+func (l *ledger) acquire(ctx context.Context, c contender, req locker.Request) error {
+	lease, err := c.Acquire(ctx, req)
+	if err == nil {
+		l.record(c, "Acquire", lease)
+	}
+	return err
+}
+
+// mustAcquire acquires the key, which is free.
+func (l *ledger) mustAcquire(c contender, d time.Duration) locker.Lease {
+	lease := l.t.acquire(c.Locker, l.key, ttl(d), sameLabel)
+	l.record(c, "Acquire", lease)
+	return lease
+}
+
+func (l *ledger) extend(ctx context.Context, c contender, lease locker.Lease) error {
+	lease, err := c.Extend(ctx, lease)
+	if err == nil {
+		l.record(c, "Extend", lease)
+	}
+	return err
+}
+
+// release releases c's lease, if it has one, even if the check was interrupted. Other checks
+// verify what Release returns.
+func (l *ledger) release(c contender) {
+	if lease, ok := l.claim(c); ok {
+		l.forfeit(c)
+		l.note("%s releases token %d", c.name, lease.Token)
+		l.discard(c, lease)
+	}
+}
+
+func (l *ledger) discard(c contender, lease locker.Lease) {
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(l.t.ctx), l.t.freed())
+	defer cancel()
+	if err := c.Release(ctx, lease); err != nil {
+		l.note("%s's Release fails: %v", c.name, err)
+	}
+}
+
+// try makes one attempt to get c a long lease.
+func (l *ledger) try(c contender) error {
+	req := l.request(long)
+	err := l.acquire(l.t.ctx, c, req)
+	if !known(err) {
+		l.discard(c, locker.Lease{Key: req.Key, ID: req.ID})
+	}
+	return err
+}
+
+// take tries until c has a long lease. It reports false if the key is still unavailable when an
+// abandoned lease and an abandoned waiter should both have expired.
+func (l *ledger) take(c contender) bool {
+	deadline := time.Now().Add(2*l.t.freed() + l.t.caps.Fallback)
+	for l.try(c) != nil {
+		if time.Now().After(deadline) || l.t.failed() {
+			return false
+		}
+		l.t.pass(l.t.TTL / 10)
+	}
+	return true
+}
+
+// probe lets c take the key if it can, and release it. It reports whether the key was held.
+func (l *ledger) probe(c contender) bool {
+	defer l.release(c)
+	return errors.Is(l.try(c), locker.ErrHeld)
+}
+
+// outlast probes the key until holder's lease expires, more often towards the end.
+func (l *ledger) outlast(holder, observer contender) {
+	lease, ok := l.claim(holder)
+	for ok && remaining(lease) > 0 && !l.t.failed() {
+		l.probe(observer)
+		l.t.pass(max(remaining(lease)/2, lease.TTL/100))
+	}
+}
+
+// confirm verifies that the server still knows c's lease, if it is valid.
+func (l *ledger) confirm(c contender) {
+	lease, ok := l.claim(c)
+	if ok && errors.Is(l.extend(l.t.ctx, c, lease), locker.ErrLost) && remaining(lease) > 0 {
+		l.mu.Lock()
+		defer l.mu.Unlock()
+		l.violation(Exclusion, "the server dropped %s's valid lease: Extend returned ErrLost", c.name)
+	}
+}

@@ -50,6 +50,7 @@ func interleavedAtExpiry(t *trial) {
 // was well timed: the call started before the expiry, and neither the grant nor the rival was slow.
 func (e *execution) raceExpiry(lead time.Duration) bool {
 	began := time.Now()
+	e.req = e.request(e.t.TTL)
 	e.plan.prepare(e)
 	slowest := time.Since(began)
 	e.probe(e.rival) // opens its connections
@@ -61,7 +62,7 @@ func (e *execution) raceExpiry(lead time.Duration) bool {
 		slowest, last = max(slowest, time.Since(last)), time.Now()
 		return err == nil || call.ctx.Err() != nil
 	})
-	<-call.result
+	_ = e.await(call) // the call may be in time or not
 	e.release(e.client)
 	return inTime && slowest < 15*time.Millisecond+5*e.t.rtt
 }

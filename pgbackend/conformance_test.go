@@ -17,11 +17,12 @@ func TestMain(m *testing.M) {
 	examples, err := servertest.StartPostgres(context.Background(), servertest.PostgresOptions{})
 	if err == nil {
 		if exampleURL = examples.URL; !strings.Contains(exampleURL, "?") {
-			exampleURL += "?connect_timeout=10" // so that tests can add parameters
+			exampleURL += "?connect_timeout=10" // so that tests can append parameters
 		}
 	} else {
-		_ = flag.Set("test.skip", "^Example") // tests skip themselves, or fail
+		_ = flag.Set("test.skip", "^Example") // examples cannot skip themselves
 	}
+	_ = flag.Set("test.parallel", "4") // a default: these tests mostly wait
 	code := m.Run()
 	if err == nil {
 		_ = examples.Stop()
@@ -29,7 +30,7 @@ func TestMain(m *testing.M) {
 	os.Exit(code)
 }
 
-// exampleURL is where examples, and tests that hurt no server, find a PostgreSQL.
+// exampleURL is the server for examples and for tests that do not disturb it.
 var exampleURL string
 
 func TestPostgresConformance(t *testing.T) {
@@ -38,22 +39,19 @@ func TestPostgresConformance(t *testing.T) {
 	conformance.Run(t, pgtest.Harness(t, server, ""))
 }
 
-// TestConformanceWithoutDDL is about tokens that come from transactions.
 func TestConformanceWithoutDDL(t *testing.T) {
+	servertest.Long(t)
 	t.Parallel()
-	server := servertest.Postgres(t, servertest.PostgresOptions{Private: true})
-	rows := "token|grant|restart|^(conservative-deadline|exclusive|ambiguous-acquire|acquire-is-idempotent|handover|linearizable|inspect|evicted|no-leftovers)"
-	conformance.Run(servertest.Short(t, rows), pgtest.Harness(t, server, "&ddl=false"))
+	conformance.Run(t, pgtest.Harness(t, start(t), "&ddl=false"))
 }
 
-// TestConformanceBehindPooler is about a pooler that keeps clients on their sessions. The server is not restarted: a pooler has its own
-// ideas of when to try it again.
+// The server is not restarted here, because the pooler decides when to reconnect to it.
 func TestConformanceBehindPooler(t *testing.T) {
+	servertest.Long(t)
 	t.Parallel()
-	server := servertest.Postgres(t, servertest.PostgresOptions{Private: true})
+	server := start(t)
 	pooler := servertest.PgBouncer(t, server, "session", "default_pool_size = 400", "max_client_conn = 1000")
 	h := pgtest.HarnessAt(t, server, pooler.URL, "")
 	h.Server = conformance.Server{Pause: server.Pause, Resume: server.Resume}
-	rows := "waiter|session|lost|under-faults|^(exclusive|hang|server-pause|neighbours-survive|cancel-waiting|small-pool|close|break|evicted|holder-dies)"
-	conformance.Run(servertest.Short(t, rows), h)
+	conformance.Run(t, h)
 }

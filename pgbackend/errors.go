@@ -1,55 +1,87 @@
 package pgbackend
 
 import (
+	"context"
 	"errors"
 	"fmt"
+	"io"
+	"net"
 	"strings"
 
 	"github.com/jackc/pgx/v5/pgconn"
+
+	"github.com/locker/locker"
+	"github.com/locker/locker/internal/backend"
+	"github.com/locker/locker/pgbackend/internal/session"
+	"github.com/locker/locker/pgbackend/internal/wire"
 )
 
-// errWithdrawn is the answer to a request that was released or cleaned up before.
-var errWithdrawn = errors.New("the request was withdrawn: ask again with a new ID")
+var (
+	errWithdrawn   = errors.New("the request was withdrawn: retry with a new ID")
+	errTokenSource = errors.New("the token sequence was replaced or set back")
+	errUnconfirmed = errors.New("the session ended before it replied: the lock was released or had expired")
+)
 
-// lockNotAvailable is the code of a statement that lock_timeout has ended.
-const lockNotAvailable = "55P03"
-
-// hints says what to do about errors of the server, by the beginning of their code
-// (https://www.postgresql.org/docs/current/errcodes-appendix.html).
-var hints = []struct{ code, hint string }{
-	{"28", "the server refuses this user or password"},
-	{"3D000", "the database does not exist: name another in the URL's path"},
-	{"42501", "the server's user lacks a right that locks need (see the package's documentation)"},
-	{"53300", "the server has no connection left: raise max_connections, or use fewer clients"},
-	{"53200", "the server's lock table is full: raise max_locks_per_transaction"},
-	{lockNotAvailable, "a table lock stands in the way, most likely on the sequence of the tokens: a migration may have it"},
-	{"57P03", "the server is starting up or shutting down: try again in a moment"},
-	{"25006", "the server's transactions are read-only: connect to its primary"},
+// hints explains server errors by SQLSTATE.
+var hints = map[string]string{
+	"25006":                    "transactions are read-only: check default_transaction_read_only",
+	"28000":                    "the server rejected the user or password",
+	"28P01":                    "the server rejected the user or password",
+	"3D000":                    "the database does not exist: check the URL's path",
+	"53200":                    "the server's lock table is full: raise max_locks_per_transaction",
+	"57P03":                    "the server is starting or shutting down",
+	wire.InsufficientPrivilege: "the role lacks a permission (see docs/postgres.md)",
+	wire.LockNotAvailable:      "the token sequence is locked, probably by a migration",
+	wire.TooManyConnections:    "the server is out of connections: raise max_connections or lower max_conns",
+	wire.UnknownStatement:      session.ErrMoved.Error(),
 }
 
-// explain puts in front of an error what to do about it, and takes out what nobody needs.
-func explain(err error) error {
-	// The connection's own error names user and database, and has one line for each address tried.
-	var connect *pgconn.ConnectError
-	if errors.As(err, &connect) {
-		err = &unreachable{connect}
+// wrap turns an error into the result of an exported function.
+func wrap(op, key string, err error) error {
+	if err == nil || errors.Is(err, locker.ErrClosed) {
+		return err
 	}
-	var pgErr *pgconn.PgError
-	if errors.As(err, &pgErr) {
-		for _, h := range hints {
-			if strings.HasPrefix(pgErr.Code, h.code) {
-				return fmt.Errorf("%s: %w", h.hint, err)
-			}
-		}
+	if hint, ok := hints[wire.Code(err)]; ok {
+		err = fmt.Errorf("%s: %w", hint, err)
+	}
+	if unavailable(err) {
+		err = backend.Unavailable(err)
+	}
+	return backend.Wrap(name, op, key, err)
+}
+
+// unavailable reports whether err is an outage, as opposed to a mistake in the configuration.
+func unavailable(err error) bool {
+	code := wire.Code(err)
+	switch {
+	case code == wire.UnknownStatement:
+		return false
+	case errors.Is(err, wire.ErrEnded), errors.Is(err, session.ErrNoReply), errors.Is(err, session.ErrStandby):
+		return true
+	case code != "":
+		return code == wire.TooManyConnections || strings.HasPrefix(code, "57P0") ||
+			code == wire.ProtocolViolation && poolerOutage(err.Error())
+	}
+	if _, ok := errors.AsType[*pgconn.ConnectError](err); !ok {
+		return false
+	}
+	if op, ok := errors.AsType[*net.OpError](err); ok {
+		return op.Op != "remote error" // a TLS alert
+	}
+	_, network := errors.AsType[net.Error](err)
+	return network || errors.Is(err, io.EOF) || errors.Is(err, io.ErrUnexpectedEOF)
+}
+
+// poolerOutage goes by the text because PgBouncer uses one code for outages and bad passwords.
+func poolerOutage(text string) bool {
+	return strings.Contains(text, "no more connections") || strings.Contains(text, "cannot connect to server") ||
+		strings.Contains(text, "server login has been failing") || strings.Contains(text, "_timeout (")
+}
+
+// unanswered marks a deadline that passed without any reply from the server.
+func unanswered(err error) error {
+	if err == context.DeadlineExceeded { //nolint:errorlint // a wrapped one names its cause already
+		return fmt.Errorf("%w: %w", session.ErrNoReply, err)
 	}
 	return err
 }
-
-// unreachable is a failed connection, in one line.
-type unreachable struct{ err *pgconn.ConnectError }
-
-func (u *unreachable) Error() string {
-	return "cannot connect: " + strings.Join(strings.Fields(u.err.Unwrap().Error()), " ")
-}
-
-func (u *unreachable) Unwrap() error { return u.err }

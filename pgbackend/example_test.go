@@ -2,17 +2,18 @@ package pgbackend_test
 
 import (
 	"context"
+	"database/sql"
 	"errors"
 	"fmt"
 
 	"github.com/jackc/pgx/v5"
+	"github.com/jackc/pgx/v5/pgxpool"
 
 	"github.com/locker/locker"
 	"github.com/locker/locker/pgbackend"
 )
 
-// A program that has settings already gives them to New, which makes connections of its own: those of a pool are
-// pool.Config().ConnConfig. Programs that have none can say locker.Open(ctx, "postgres://user:password@host/database") instead.
+// New takes a pgx configuration. With only a URL, locker.Open is shorter.
 func ExampleNew() {
 	ctx := context.Background()
 	config, err := pgx.ParseConfig(exampleURL)
@@ -44,7 +45,27 @@ func ExampleNew() {
 	// error: <nil>
 }
 
-// What is done in one transaction needs no lease: the lock ends with it. This works behind every pooler.
+// NewFromPool connects the way the pool does, including its rotating credentials.
+func ExampleNewFromPool() {
+	ctx := context.Background()
+	pool, err := pgxpool.New(ctx, exampleURL)
+	if err != nil {
+		fmt.Println(err)
+		return
+	}
+	defer pool.Close()
+
+	backend, err := pgbackend.NewFromPool(ctx, pool, pgbackend.Options{MaxConns: 5})
+	if err != nil {
+		fmt.Println(err)
+		return
+	}
+	defer backend.Close()
+	fmt.Println(backend.Capabilities().Backend)
+	// Output: postgres
+}
+
+// Work that fits in one transaction needs no lease.
 func ExampleLockTx() {
 	ctx := context.Background()
 	conn, err := pgx.Connect(ctx, exampleURL)
@@ -65,7 +86,31 @@ func ExampleLockTx() {
 	// Output: <nil>
 }
 
-// A writer that lost its lock without noticing is refused by the database itself.
+func ExampleLockSQLTx() {
+	ctx := context.Background()
+	db, err := sql.Open("pgx", exampleURL)
+	if err != nil {
+		fmt.Println(err)
+		return
+	}
+	defer db.Close()
+	tx, err := db.BeginTx(ctx, nil)
+	if err != nil {
+		fmt.Println(err)
+		return
+	}
+	defer func() { _ = tx.Rollback() }()
+
+	err = pgbackend.LockSQLTx(ctx, tx, "migrations")
+	if err != nil {
+		fmt.Println(err)
+		return
+	}
+	fmt.Println(tx.Commit()) // releases the lock
+	// Output: <nil>
+}
+
+// The database rejects a writer that lost its lock without noticing.
 func ExampleGuard() {
 	ctx := context.Background()
 	conn, err := pgx.Connect(ctx, exampleURL)
@@ -79,7 +124,7 @@ func ExampleGuard() {
 		return
 	}
 
-	write := func(token uint64, cents int) error { // in the work, with lock.Token()
+	write := func(token uint64, cents int) error { // pass lock.Token()
 		return pgx.BeginFunc(ctx, conn, func(tx pgx.Tx) error {
 			if err := pgbackend.Guard(ctx, tx, "balance/42", token); err != nil {
 				return err
@@ -88,7 +133,7 @@ func ExampleGuard() {
 			return err
 		})
 	}
-	const slow, fast = 1000, 1001 // the tokens of two locks, one after the other
+	const slow, fast = 1000, 1001 // the tokens of two successive holders
 	fmt.Println(write(slow, 90))
 	fmt.Println(write(fast, 75))
 	fmt.Println(errors.Is(write(slow, 80), locker.ErrStaleToken))
@@ -103,7 +148,34 @@ func ExampleGuard() {
 	// 75 <nil>
 }
 
-// PostgreSQL knows the session that holds a lock, so that is what an administrator sees. Name programs with application_name.
+func ExampleGuardSQL() {
+	ctx := context.Background()
+	db, err := sql.Open("pgx", exampleURL)
+	if err != nil {
+		fmt.Println(err)
+		return
+	}
+	defer db.Close()
+	_, err = db.ExecContext(ctx, pgbackend.GuardTable)
+	if err != nil {
+		fmt.Println(err)
+		return
+	}
+	tx, err := db.BeginTx(ctx, nil)
+	if err != nil {
+		fmt.Println(err)
+		return
+	}
+	defer func() { _ = tx.Rollback() }()
+
+	fmt.Println(pgbackend.GuardSQL(ctx, tx, "order/7", 1001)) // pass lock.Token()
+	fmt.Println(errors.Is(pgbackend.GuardSQL(ctx, tx, "order/7", 1000), locker.ErrStaleToken))
+	// Output:
+	// <nil>
+	// true
+}
+
+// Set application_name to see which program holds a lock.
 func ExampleBackend_InspectSession() {
 	ctx := context.Background()
 	l, err := locker.OpenLocker(ctx, exampleURL+"&prefix=inspected:&application_name=reports", locker.Config{})
@@ -129,7 +201,7 @@ func ExampleBackend_InspectSession() {
 	// Output: locker hold 15000ms reports true <nil>
 }
 
-// An administrator finds a lock in pg_locks by its number.
+// An administrator finds a lock in pg_locks by its ID.
 func ExampleLockID() {
 	id := uint64(pgbackend.LockID(pgbackend.DefaultPrefix, "invoice/42"))
 	fmt.Printf("SELECT pid FROM pg_locks WHERE locktype = 'advisory' AND objsubid = 1 AND classid = %d AND objid = %d\n", id>>32, uint32(id))

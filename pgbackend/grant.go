@@ -1,146 +1,145 @@
 package pgbackend
 
 import (
+	"errors"
+	"slices"
 	"time"
 
 	"github.com/locker/locker"
 	"github.com/locker/locker/internal/clock"
+	"github.com/locker/locker/pgbackend/internal/pool"
 )
 
-// state is where a grant stands.
 type state uint8
 
 const (
-	asking  state = iota // a session is being asked for it
-	queued               // it waits for others
-	held                 // it was granted
-	freeing              // its release was sent
-	orphan               // its session has ended, and may hold it
-	over                 // nothing of it is at the server
+	stateTrying    state = iota // an attempt is in flight on a shared session
+	stateWaiting                // an attempt is in flight on a session of its own
+	stateHeld                   // the lease is valid
+	stateReleasing              // the release is sent, so later statements find the key free
+	stateUncertain              // a statement failed, and the session may hold the key
+	stateOrphaned               // the connection has ended, and the server may not know yet
+	stateEnded                  // the session does not hold the key
 )
 
-// grant is one request from its Acquire to its end. Its fields belong to Backend.mu. There may be many: it is kept small.
+// grant tracks a key on one session, from the attempt to take it until it is certainly free.
 type grant struct {
-	req    locker.Request
-	space  keyspace
-	holder *holder // since it was asked
+	backend *Backend
+	request *request
+	slot    *pool.Slot
+	ended   chan struct{}
 
-	state     state
-	sawHeld   bool  // by another, when it was asked for
-	abandoned bool  // nobody wants it any more
-	withdrawn bool  // a Release without a token has undone it
-	refused   bool  // it has failed, and is over soon
-	expired   bool  // freed because its time was over
-	tried     bool  // a Release was sent
-	freed     bool  // the server has freed it, also if its answer was not complete
-	leaving   bool  // its release is on its way
-	lost      bool  // when it was over, it had been lost before
-	unsure    bool  // nobody can tell whether it was lost or released
-	brief     bool  // its session ends after gateIdle still, and not after its TTL
-	passes    uint8 // how often the lock was passed on to come here
-
-	asked    chan struct{} // closed when the session has answered; nil if nobody wants to know
-	behind   chan struct{} // closed when the waiter that let it in keeps the gate no more; nil if it came without
-	answered chan struct{} // closed, and nil, when Acquire's outcome is known
-	err      error         // that outcome
-
-	token uint64
-	start clock.Reading // before the last message was sent that started the server's timer again
-	turn  time.Duration // when the first of those passed it on had been granted it, by the boot clock
-
-	settled chan struct{} // closed when it is over; nil if nobody wants to know
+	state   state
+	lost    bool          // it expired or was revoked before its release
+	token   int64         // 0 until granted
+	start   clock.Reading // read before sending a statement that restarted the idle timeout
+	expiry  *time.Timer
+	changed chan struct{} // closed at the next change of state; nil if nobody waits for one
+	result  error         // what Release returns, once ended
 }
 
-// entry is what this process knows of a key.
-type entry struct {
-	key    string
-	owner  *grant   // that holds it on a session of ours, or asks for it
-	queue  []*grant // that wait for it, in the order in which they came
-	server *waiter  // that waits for it at the server
-	listed bool     // for the next waiter that has time
-
-	leaving uint16 // releases that are on their way
-	offers  uint8  // how many more releases may wait for the next request in vain
-	offered bool   // its owner's release waits for one: no waiter need be found
-}
-
-func (b *Backend) entry(g *grant) *entry {
-	e := b.keys[g.req.Key]
-	if e == nil {
-		e = &entry{key: g.req.Key}
-		b.keys[g.req.Key] = e
+// grantOf returns the grant behind a lease.
+func (b *Backend) grantOf(lease locker.Lease) (*grant, error) {
+	if g, ok := lease.State.(*grant); ok && g.backend == b {
+		return g, nil
 	}
-	return e
+	return nil, errors.New("the lease was granted by another Locker")
 }
 
-// tidy forgets a key of which nothing is to be known.
-func (b *Backend) tidy(e *entry) {
-	if e.owner == nil && len(e.queue) == 0 && e.server == nil && !e.listed && e.leaving == 0 && b.keys[e.key] == e {
-		delete(b.keys, e.key)
-	}
+// sessionEnded revokes the leases of a session whose connection has ended.
+func (b *Backend) sessionEnded(s *pool.Session) {
+	b.revoke(locker.ReasonDisconnected, func(g *grant) bool { return g.slot.Session == s })
 }
 
-// timer is what the grant asks of its session.
-func (g *grant) timer() timer {
-	return timer{time.Duration(millis(max(g.req.TTL, minTTL))) * time.Millisecond, g.req.NoExtend}
-}
-
-// disown gives up a grant's place as the owner of its key.
-func (b *Backend) disown(g *grant) {
-	if e := b.keys[g.req.Key]; e != nil && e.owner == g {
-		e.owner = nil
-		b.list(e) // others may have begun to wait behind it
-		b.tidy(e)
-	}
-}
-
-// landed notes that a release is on its way no more.
-func (b *Backend) landed(g *grant) {
-	if g.leaving {
-		e := b.keys[g.req.Key]
-		e.leaving--
-		g.leaving = false
-		b.tidy(e)
-	}
-}
-
-// settle ends a grant of which nothing is left at the server.
-func (b *Backend) settle(g *grant, lost bool) {
-	if g.state == over {
-		return
-	}
-	g.state, g.lost = over, lost
-	b.disown(g)
-	b.landed(g)
-	if b.requests[g.req.ID] == g {
-		delete(b.requests, g.req.ID)
-	}
-	if h := g.holder; h != nil {
-		if delete(h.grants, g); len(h.grants) == 0 {
-			h.empty = time.Now()
+// revoke ends the matching leases. It tells their holders before it frees the keys.
+func (b *Backend) revoke(reason locker.Reason, match func(*grant) bool) {
+	var revoked []*grant
+	b.mu.Lock()
+	for _, r := range b.requests {
+		if g := r.grant; g != nil && g.state == stateHeld && !g.lost && match(g) {
+			g.lost = true
+			revoked = append(revoked, g)
 		}
 	}
-	if g.settled != nil {
-		close(g.settled)
-	}
-}
-
-// end is closed when nothing of a grant is left at the server.
-func (g *grant) end() <-chan struct{} {
-	if g.settled == nil {
-		g.settled = make(chan struct{})
-		if g.state == over {
-			close(g.settled)
+	b.mu.Unlock()
+	for _, g := range revoked {
+		if lost := g.request.Lost; lost != nil {
+			lost(reason)
 		}
 	}
-	return g.settled
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	for _, g := range revoked {
+		if g.state == stateHeld {
+			b.free(g)
+		}
+	}
 }
 
-// timeIsOver tells whether the lease's own TTL has passed.
-func (b *Backend) timeIsOver(g *grant) bool {
-	return g.left(b.clock.Now()) <= 0
+// The methods below require Backend.mu.
+
+func (g *grant) lease() locker.Lease {
+	r := g.request
+	return locker.Lease{
+		Key: r.Key, ID: r.ID, Holder: r.Holder,
+		Token: uint64(g.token), TTL: r.TTL, Start: g.start.Mono, State: g,
+	}
 }
 
-func (g *grant) left(now clock.Reading) time.Duration {
-	return g.timer().ttl - now.Since(g.start.Mono, g.start)
+func (g *grant) remaining() time.Duration {
+	return g.request.TTL - g.backend.clock.Now().Since(g.start.Mono, g.start)
+}
+
+func (g *grant) setState(s state) {
+	g.state = s
+	if g.changed != nil {
+		close(g.changed)
+		g.changed = nil
+	}
+}
+
+func (g *grant) changes() <-chan struct{} {
+	if g.changed == nil {
+		g.changed = make(chan struct{})
+	}
+	return g.changed
+}
+
+// hold starts a lease. Other locks may keep the session alive, so a timer enforces its own TTL.
+func (b *Backend) hold(g *grant) {
+	g.setState(stateHeld)
+	g.slot.Pin()
+	if g.slot.Sequence != 0 {
+		b.tokens.Record(g.token)
+	}
+	g.expiry = time.AfterFunc(g.remaining(), func() {
+		b.mu.Lock()
+		defer b.mu.Unlock()
+		if b.expireIfDue(g); g.state == stateHeld {
+			g.expiry.Reset(g.remaining())
+		}
+	})
+}
+
+func (b *Backend) expireIfDue(g *grant) {
+	if g.state == stateHeld && g.remaining() <= 0 {
+		g.lost = true
+		b.free(g)
+	}
+}
+
+// end records that the grant's session does not hold the key.
+func (b *Backend) end(g *grant, result error) {
+	if g.result = result; g.lost {
+		g.result = locker.ErrLost
+	}
+	g.setState(stateEnded)
+	g.slot.Free()
+	close(g.ended)
+	id := g.request.key.Lock
+	b.grants[id] = slices.DeleteFunc(b.grants[id], func(other *grant) bool { return other == g })
+	if len(b.grants[id]) == 0 {
+		delete(b.grants, id)
+	}
+	b.forget(g.request)
 }

@@ -1,9 +1,13 @@
 package pgbackend_test
 
 import (
-	"bytes"
 	"context"
 	"errors"
+	"flag"
+	"math/rand/v2"
+	"net"
+	"strconv"
+	"sync"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -13,21 +17,20 @@ import (
 	"github.com/locker/locker/pgbackend"
 )
 
-// TestPoolerThatMovesSessions is refused, also if it has just one session, and if it is busy.
-func TestPoolerThatMovesSessions(t *testing.T) {
+func TestPoolerModeIsRefused(t *testing.T) {
+	servertest.Long(t)
 	t.Parallel()
 	server := start(t)
 	for _, mode := range []string{"transaction", "statement"} {
 		for _, size := range []string{"1", "5"} {
 			t.Run(mode+size, func(t *testing.T) {
-				t.Parallel()
 				pooler := servertest.PgBouncer(t, server, mode, "default_pool_size = "+size, "server_round_robin = 1")
 				ctx, cancel := context.WithTimeout(t.Context(), 10*time.Second)
 				defer cancel()
 				_, err := locker.OpenLocker(ctx, pooler.URL, locker.Config{})
-				mustSay(t, err, "set pool_mode=session")
-				mustSay(t, err, "LockTx works")
-				if left := ask(t, direct(t, server.URL), "SELECT objid::text FROM pg_locks WHERE locktype = 'advisory'"); len(left) > 0 {
+				wantError(t, err, "set pool_mode=session")
+				wantError(t, err, "LockTx works")
+				if left := column(t, direct(t, server.URL), "SELECT objid::text FROM pg_locks WHERE locktype = 'advisory'"); len(left) > 0 {
 					t.Errorf("there are locks left: %q", left)
 				}
 				if mode == "statement" {
@@ -42,15 +45,100 @@ func TestPoolerThatMovesSessions(t *testing.T) {
 	}
 }
 
-// TestPoolerThatKeepsSessions works as if it was not there.
-func TestPoolerThatKeepsSessions(t *testing.T) {
+var poolerOpens = flag.Int("pooler.opens", 40, "attempts per traffic pattern in TestBusyTransactionPooler")
+
+// Open refuses a transaction pooler under any traffic, without disturbing that traffic.
+func TestBusyTransactionPooler(t *testing.T) {
+	servertest.Long(t)
+	t.Parallel()
+	server := start(t)
+	for _, pattern := range []struct {
+		name, config string
+		clients      int
+		pause        time.Duration
+	}{
+		{"light", "", 3, 16 * time.Millisecond},
+		{"saturated", "default_pool_size = 8", 10, time.Millisecond},
+		{"round robin", "server_round_robin = 1", 3, 4 * time.Millisecond},
+	} {
+		t.Run(pattern.name, func(t *testing.T) {
+			pooler := servertest.PgBouncer(t, server, "transaction", pattern.config)
+			var done atomic.Bool
+			var traffic, opens sync.WaitGroup
+			for range pattern.clients {
+				conn := direct(t, pooler.URL+"&default_query_exec_mode=simple_protocol")
+				traffic.Go(func() {
+					for ; !done.Load(); time.Sleep(rand.N(pattern.pause)) {
+						got := column(t, conn, "SELECT concat_ws(' ', current_setting('synchronous_commit'), "+
+							"current_setting('lock_timeout'), current_setting('idle_session_timeout')) FROM pg_sleep(0.005)")
+						if got[0] != "on 0 0" {
+							t.Errorf("the application's settings changed to %q", got)
+							return
+						}
+					}
+				})
+			}
+			for range 4 {
+				opens.Go(func() {
+					for range *poolerOpens / 4 {
+						refused(t, pooler.URL, "moves statements")
+					}
+				})
+			}
+			opens.Wait()
+			done.Store(true)
+			traffic.Wait()
+		})
+	}
+}
+
+// The probe does not depend on luck: it refuses the pooler even if the process IDs look right.
+func TestProbeWithMatchingPIDs(t *testing.T) {
+	servertest.Long(t)
+	t.Parallel()
+	pooler := servertest.PgBouncer(t, start(t), "transaction")
+	_, err := locker.OpenLocker(t.Context(), pooler.URL, locker.Config{
+		Dial: dialTapped(func(c *tapped, p []byte) ([]byte, error) {
+			return rewritten(p, "pg_backend_pid()", strconv.Itoa(c.LocalAddr().(*net.TCPAddr).Port)), nil
+		}),
+	})
+	wantError(t, err, "moves statements")
+}
+
+// The pooler changes to transaction mode after Open, and two clients land on one server session.
+func TestNoGrantOnForeignSession(t *testing.T) {
+	servertest.Long(t)
+	t.Parallel()
+	server := start(t)
+	good := servertest.PgBouncer(t, server, "session")
+	bad := servertest.PgBouncer(t, server, "transaction", "default_pool_size = 1")
+	var target atomic.Pointer[servertest.Server]
+	target.Store(good)
+	cfg := locker.Config{Dial: func(ctx context.Context, network, _ string) (net.Conn, error) {
+		return new(net.Dialer).DialContext(ctx, network, target.Load().Addr)
+	}}
+	former, owner, newcomer := openConfig(t, good.URL, cfg), openConfig(t, good.URL, cfg), openConfig(t, good.URL, cfg)
+	target.Store(bad)
+	cycle(t, former, 0)
+	lease := acquire(t, owner, request("k"))
+	for _, l := range []locker.Locker{former, newcomer} {
+		_, err := l.Acquire(t.Context(), try("k"))
+		wantError(t, err, "pool_mode=session")
+		_ = l.Close()
+	}
+	wantHeld(t, open(t, server.URL), "k")
+	release(t, owner, lease)
+}
+
+func TestSessionPooler(t *testing.T) {
+	servertest.Long(t)
 	t.Parallel()
 	server := start(t)
 	for _, c := range []struct{ name, line string }{
-		{"as it comes", ""},
+		{"default", ""},
 		{"drops parameters", "ignore_startup_parameters = idle_session_timeout,idle_in_transaction_session_timeout,statement_timeout,lock_timeout," +
 			"default_transaction_isolation,plan_cache_mode,synchronous_commit"},
-		{"cleans nothing up", "server_reset_query ="},
+		{"no reset query", "server_reset_query ="},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			t.Parallel()
@@ -78,45 +166,42 @@ func TestPoolerThatKeepsSessions(t *testing.T) {
 				t.Error(err)
 			}
 			release(t, next, granted(t, waiting))
-
-			// A client that ends leaves its locks to the pooler, which must not keep them.
+			// The pooler must not keep the locks of a closed client.
 			gone := open(t, pooler.URL+more)
-			acquire(t, gone, lasting(try("k"), ttl))
+			acquire(t, gone, withTTL(try("k"), ttl))
 			closed := time.Now()
 			if err := gone.Close(); err != nil {
 				t.Fatal(err)
 			}
-			for range 3 { // who get the sessions that it had
+			for range 3 {
 				heir := open(t, pooler.URL+more)
-				release(t, heir, acquire(t, heir, lasting(try("another"), long)))
+				release(t, heir, acquire(t, heir, withTTL(try("another"), long)))
 			}
-			looked := time.Now() // who have taken their time, perhaps
-			if free := gotBy(t, observer); min(free.Sub(closed)-ttl, free.Sub(looked)) > 500*time.Millisecond {
+			looked := time.Now()
+			if free := awaitFree(t, observer); min(free.Sub(closed)-ttl, free.Sub(looked)) > 500*time.Millisecond {
 				t.Errorf("a lock was free %v after its client was closed", free.Sub(closed))
 			}
-
-			// The TTL is the server's, whatever the pooler does.
-			lease, told := evictable(t, l, "k", ttl)
-			at := gotBy(t, observer)
+			// The server enforces the TTL.
+			lease, lost := revocable(t, l, "k", ttl)
+			at := awaitFree(t, observer)
 			if early := early(lease, at); early > 0 || early < -time.Second {
 				t.Errorf("a lock with a TTL of %v was free %v too early", ttl, early)
 			}
 			select {
-			case reason := <-told: // the end of a lock that nobody extends is no news
+			case reason := <-lost:
 				if reason != locker.ReasonDisconnected {
-					t.Errorf("told of a loss with the reason %v", reason)
+					t.Errorf("lost with reason %v", reason)
 				}
 			default:
 			}
-
-			// The loss of the server's session is told through the pooler.
-			lease, told = evictable(t, l, "evicted", long)
+			// The end of the session is reported through the pooler.
+			lease, lost = revocable(t, l, "evicted", long)
 			session, ok, err := observer.InspectSession(t.Context(), "evicted")
 			if err != nil || !ok {
 				t.Fatalf("inspect: %v, %v", ok, err)
 			}
-			ask(t, direct(t, server.URL), "SELECT pg_terminate_backend($1)::text", session.PID)
-			mustBeTold(t, told)
+			column(t, direct(t, server.URL), "SELECT pg_terminate_backend($1)::text", session.PID)
+			wantDisconnected(t, lost)
 			if err := l.Release(t.Context(), lease); !errors.Is(err, locker.ErrLost) {
 				t.Errorf("release after the end of the session: %v, want ErrLost", err)
 			}
@@ -124,41 +209,34 @@ func TestPoolerThatKeepsSessions(t *testing.T) {
 	}
 }
 
-// TestPoolerWithoutSessions is about a pool of sessions that is used up: the error says so, in bounded time.
-func TestPoolerWithoutSessions(t *testing.T) {
+func TestExhaustedPooler(t *testing.T) {
+	servertest.Long(t)
 	t.Parallel()
 	server := start(t)
 	pooler := servertest.PgBouncer(t, server, "session", "default_pool_size = 2", "query_wait_timeout = 1")
-	l := open(t, pooler.URL) // with one for itself, and one to find out about the pooler
-	ask(t, direct(t, pooler.URL), "SELECT 'takes the other'")
+	l := open(t, pooler.URL)
+	column(t, direct(t, pooler.URL), "SELECT 'takes the other'")
 	began := time.Now()
 	_, err := l.Acquire(t.Context(), request("k"))
-	mustSay(t, err, "query_wait_timeout")
+	wantError(t, err, "query_wait_timeout")
 	_, err = locker.OpenLocker(t.Context(), pooler.URL, locker.Config{})
-	mustSay(t, err, "query_wait_timeout")
+	wantError(t, err, "query_wait_timeout")
 	if took := time.Since(began); took > 10*time.Second {
 		t.Errorf("took %v", took)
 	}
 }
 
-// TestSessionHasMoved is about a pooler that nobody has recognised, and that has passed the session on: the server knows nothing of what was
-// prepared there. No heartbeat may succeed, also not those that ask for nothing.
-func TestSessionHasMoved(t *testing.T) {
+// A heartbeat that reaches another session revokes the lock.
+func TestHeartbeatOnForeignSession(t *testing.T) {
 	t.Parallel()
-	var moved atomic.Bool
 	l := tap(t, shared(t), func(_ *tapped, p []byte) ([]byte, error) {
-		if moved.Load() {
-			p = bytes.ReplaceAll(p, []byte("locker_pulse"), []byte("locker_other"))
+		if isHeartbeat(p) {
+			p = rewritten(p, "locker_ping", "unknown")
 		}
 		return p, nil
 	})
-	lease := acquire(t, l, request("k"))
-	moved.Store(true)
-	for range 3 {
-		if _, err := l.Extend(t.Context(), lease); err == nil {
-			t.Error("a lock was extended on another session")
-		}
-	}
-	moved.Store(false)
-	release(t, l, lease)
+	lease, lost := revocable(t, l, "k", long)
+	_, err := l.Extend(t.Context(), lease)
+	wantError(t, err, "pool_mode=session")
+	wantDisconnected(t, lost)
 }

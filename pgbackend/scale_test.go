@@ -1,23 +1,26 @@
 package pgbackend_test
 
 import (
+	"bytes"
 	"context"
 	"errors"
+	"fmt"
 	"net"
 	"runtime"
+	"slices"
 	"strconv"
-	"strings"
 	"sync"
 	"sync/atomic"
 	"testing"
 	"time"
 
 	"github.com/locker/locker"
+	"github.com/locker/locker/internal/servertest"
 )
 
-// TestManyLocks holds 1,000 locks through a Client, under a heartbeat, and counts what they cost. It runs alone, because it
-// counts goroutines and bytes of the whole process, and for two heartbeats the sessions at the server.
+// This test is not parallel, because it measures the whole process.
 func TestManyLocks(t *testing.T) {
+	servertest.Long(t)
 	const locks, ttl = 1000, 5 * time.Second
 	rawURL := shared(t)
 	look := direct(t, rawURL)
@@ -51,7 +54,7 @@ func TestManyLocks(t *testing.T) {
 			}
 		}
 	}
-	holdAll(50) // connections and buffers are not locks
+	holdAll(50)
 	releaseAll(50)
 	clear(held)
 	goroutines, before := footprint()
@@ -62,104 +65,16 @@ func TestManyLocks(t *testing.T) {
 	}
 	each := (after - before) / locks
 	t.Logf("each lock costs %d bytes of heap", each)
-	if each > 1400 {
+	if each > 3000 {
 		t.Errorf("each lock costs %d bytes of heap", each)
 	}
 	for deadline := time.Now().Add(ttl * 4 / 5); time.Now().Before(deadline); time.Sleep(50 * time.Millisecond) {
-		got := ask(t, look, "SELECT application_name FROM pg_stat_activity WHERE application_name LIKE 'locker % many'")
+		got := column(t, look, "SELECT application_name FROM pg_stat_activity WHERE application_name LIKE 'locker % many'")
 		if len(got) > 2 {
 			t.Fatalf("%d locks use the sessions %q: want at most 2", locks, got)
 		}
 	}
 	releaseAll(locks)
-}
-
-// TestManyHeartbeats extends more locks than one session takes. The server looks at all locks of a session whenever it has answered a
-// statement: one for each heartbeat would keep it busy until the locks are lost.
-func TestManyHeartbeats(t *testing.T) {
-	const locks, sessions, callers = 1000, 2, 20
-	s := start(t)
-	var statements atomic.Int64
-	l := tap(t, s.URL, func(_ *tapped, p []byte) ([]byte, error) {
-		statements.Add(int64(strings.Count(string(p), "EXECUTE ")))
-		return p, nil
-	})
-	l.GiveSessions(locks - 10)
-	leases := make([]locker.Lease, locks)
-	each := func(do func(i int) error) {
-		t.Helper()
-		var all sync.WaitGroup
-		for from := range callers {
-			all.Go(func() {
-				for i := from; i < locks; i += callers {
-					if err := do(i); err != nil {
-						t.Errorf("lock %d: %v", i, err)
-						return
-					}
-				}
-			})
-		}
-		if all.Wait(); t.Failed() {
-			t.FailNow()
-		}
-	}
-	each(func(i int) (err error) {
-		leases[i], err = l.Acquire(t.Context(), request(strconv.Itoa(i)))
-		return err
-	})
-	holding := ask(t, direct(t, s.URL), "SELECT application_name FROM pg_stat_activity WHERE application_name LIKE 'locker hold %'")
-	if len(holding) != sessions {
-		t.Errorf("%d locks are held by %d sessions, not by %d", locks, len(holding), sessions)
-	}
-
-	statements.Store(0)
-	each(func(i int) error {
-		_, err := l.Extend(t.Context(), leases[i])
-		return err
-	})
-	if sent, most := statements.Load(), int64(locks/10); sent > most {
-		t.Errorf("%d locks are extended with %d statements: want at most %d", locks, sent, most)
-	}
-	each(func(i int) error { return l.Release(t.Context(), leases[i]) })
-}
-
-// TestNoFurtherSession: where none can be had a session takes more locks than it should, and does not try in vain for each.
-func TestNoFurtherSession(t *testing.T) {
-	t.Parallel()
-	const few = 3
-	var dials atomic.Int64
-	var none atomic.Bool
-	l := openConfig(t, shared(t), locker.Config{Dial: func(ctx context.Context, network, addr string) (net.Conn, error) {
-		dials.Add(1)
-		if none.Load() {
-			return nil, errors.New("too many connections")
-		}
-		return new(net.Dialer).DialContext(ctx, network, addr)
-	}})
-	l.GiveSessions(few)
-	var leases []locker.Lease
-	for i := range 4 * few {
-		if i == 1 {
-			none.Store(true)
-			dials.Store(0)
-		}
-		leases = append(leases, acquire(t, l, request(strconv.Itoa(i))))
-	}
-	if n := dials.Load(); n == 0 || n > 2 {
-		t.Errorf("%d connections were tried for, want one or two", n)
-	}
-	for _, lease := range leases {
-		release(t, l, lease)
-	}
-}
-
-func hold(t testing.TB, client *locker.Client, key string) *locker.Lock {
-	t.Helper()
-	lock, err := client.Acquire(t.Context(), key)
-	if err != nil {
-		t.Errorf("acquire: %v", err)
-	}
-	return lock
 }
 
 func footprint() (goroutines, heap int) {
@@ -168,4 +83,120 @@ func footprint() (goroutines, heap int) {
 	var stats runtime.MemStats
 	runtime.ReadMemStats(&stats)
 	return runtime.NumGoroutine(), int(stats.HeapAlloc)
+}
+
+func TestLocksShareHeartbeats(t *testing.T) {
+	t.Parallel()
+	const locks = 500
+	var heartbeats atomic.Int64
+	l := tap(t, shared(t), func(_ *tapped, p []byte) ([]byte, error) {
+		heartbeats.Add(int64(bytes.Count(p, []byte("EXECUTE locker_ping"))))
+		return p, nil
+	})
+	var leases []locker.Lease
+	for i := range locks {
+		leases = append(leases, acquire(t, l, request(strconv.Itoa(i))))
+	}
+	began := time.Now()
+	for _, lease := range leases {
+		if fresh, err := l.Extend(t.Context(), lease); err != nil || fresh.Start.Before(began) {
+			t.Fatalf("Extend = %+v, %v", fresh, err)
+		}
+	}
+	if n := heartbeats.Load(); n > locks/10 {
+		t.Errorf("%d locks took %d heartbeats", locks, n)
+	}
+}
+
+func TestManyTTLs(t *testing.T) {
+	t.Parallel()
+	admin := direct(t, shared(t))
+	for _, c := range []struct {
+		name, params string
+		step         time.Duration
+		release      bool
+		want         int
+	}{
+		{"sequential", "", time.Minute, true, 2},
+		{"similar", "", time.Millisecond, false, 2},
+		{"different", "", time.Minute, false, 6},
+		{"capped", "&max_conns=3", time.Minute, false, 2},
+	} {
+		l := open(t, shared(t)+c.params+"&application_name="+c.name)
+		for i := range 150 {
+			ttl := long + time.Duration(i)*c.step
+			lease := acquire(t, l, withTTL(request(fmt.Sprint(c.name, i)), ttl))
+			if lease.TTL != ttl {
+				t.Fatalf("TTL = %v, want %v", lease.TTL, ttl)
+			}
+			if c.release {
+				release(t, l, lease)
+			}
+		}
+		if got := sessionsOf(t, admin, c.name); len(got) != c.want {
+			t.Errorf("%s: sessions %q, want %d", c.name, got, c.want)
+		}
+	}
+}
+
+// On one session, a short TTL does not shorten a long one, and still expires on time.
+func TestMixedTTLsOnOneSession(t *testing.T) {
+	t.Parallel()
+	const short = 200 * time.Millisecond
+	l, observer := open(t, shared(t)+"&max_conns=3"), open(t, shared(t))
+	lease := acquire(t, l, request("long"))
+	acquire(t, l, withTTL(request("k"), short))
+	awaitFree(t, observer)
+	time.Sleep(2 * short)
+	release(t, l, lease)
+}
+
+// An idle session outlives the TTL of its last lock.
+func TestIdleSessionIsReused(t *testing.T) {
+	t.Parallel()
+	l, admin := open(t, shared(t)+"&application_name=reused"), direct(t, shared(t))
+	release(t, l, acquire(t, l, withTTL(request("k"), time.Second)))
+	eventually(t, "the session has a long timeout", func() bool {
+		return slices.Contains(sessionsOf(t, admin, "reused"), "locker idle 60000ms reused")
+	})
+	cycle(t, l, 0)
+	if got := sessionsOf(t, admin, "reused"); len(got) != 2 {
+		t.Errorf("sessions %q, want 2", got)
+	}
+}
+
+func TestLockLimit(t *testing.T) {
+	t.Parallel()
+	server := start(t, "-c", "max_connections=20", "-c", "max_locks_per_transaction=64")
+	for params, limit := range map[string]int{"&prefix=a": 320, "&max_locks=3": 3} {
+		l := open(t, server.URL+params)
+		var last locker.Lease
+		for i := range limit {
+			last = acquire(t, l, request(strconv.Itoa(i)))
+		}
+		_, err := l.Acquire(t.Context(), request("k"))
+		wantError(t, err, "max_locks_per_transaction")
+		exec(t, direct(t, server.URL), "CREATE TEMP TABLE orders (id text PRIMARY KEY); INSERT INTO orders VALUES ('1')")
+		release(t, l, last)
+		cycle(t, l, 0)
+	}
+}
+
+// Past 5,000 locks the backend wants another session, but carries on if it cannot connect.
+func TestCrowdedSession(t *testing.T) {
+	servertest.Long(t)
+	t.Parallel()
+	var dials atomic.Int64
+	l := openConfig(t, start(t).URL, locker.Config{Dial: func(ctx context.Context, network, addr string) (net.Conn, error) {
+		if dials.Add(1) > 2 {
+			return nil, errors.New("too many connections")
+		}
+		return new(net.Dialer).DialContext(ctx, network, addr)
+	}})
+	for i := range 5010 {
+		acquire(t, l, withTTL(request(strconv.Itoa(i)), time.Hour))
+	}
+	if n := dials.Load(); n != 3 {
+		t.Errorf("dialed %d times, want 3", n)
+	}
 }

@@ -1,22 +1,28 @@
 package pgbackend_test
 
 import (
-	"errors"
+	"bytes"
+	"log/slog"
 	"strconv"
 	"strings"
+	"sync"
 	"sync/atomic"
 	"testing"
+	"time"
 
 	"github.com/locker/locker"
-	"github.com/locker/locker/pgbackend"
+	"github.com/locker/locker/internal/servertest"
+	"github.com/locker/locker/pgbackend/internal/query"
 )
 
-// forgetful are the settings of a server that writes its log late.
-var forgetful = []string{"-c", "wal_writer_delay=10s", "-c", "wal_writer_flush_after=1GB", "-c", "wal_buffers=16MB", "-c", "synchronous_commit=off"}
+// forgetful makes a server flush its WAL late.
+var forgetful = []string{
+	"-c", "wal_writer_delay=10s", "-c", "wal_writer_flush_after=1GB", "-c", "wal_buffers=16MB", "-c", "synchronous_commit=off",
+}
 
-// TestTokensSurviveUnwrittenLog kills a server which has not written what was logged last: its writer sleeps, and transactions do not wait
-// for it, as the settings of the database say. The crash forgets values that were drawn, and must not repeat one.
+// A crash that loses the end of the WAL must not repeat a token.
 func TestTokensSurviveUnwrittenLog(t *testing.T) {
+	servertest.Long(t)
 	t.Parallel()
 	for _, c := range []struct{ name, more string }{{"sequence", ""}, {"transactions", "&ddl=false"}} {
 		t.Run(c.name, func(t *testing.T) {
@@ -25,12 +31,12 @@ func TestTokensSurviveUnwrittenLog(t *testing.T) {
 			var last uint64
 			for round := range 3 {
 				l := open(t, server.URL+c.more)
-				release(t, l, acquire(t, l, request("k"))) // what makes a session ready is written
+				release(t, l, acquire(t, l, request("k")))
 				other := direct(t, server.URL)
 				if _, err := other.Exec(t.Context(), "CREATE TABLE IF NOT EXISTS unwritten (n int); INSERT INTO unwritten SELECT generate_series(1, 1000)"); err != nil {
 					t.Fatal(err)
 				}
-				for range 100 { // a sequence logs every 32nd value
+				for range 100 {
 					lease := acquire(t, l, request("k"))
 					if lease.Token <= last {
 						t.Fatalf("round %d: token %d follows %d", round, lease.Token, last)
@@ -47,8 +53,9 @@ func TestTokensSurviveUnwrittenLog(t *testing.T) {
 	}
 }
 
-// TestUnwrittenLogIsForgotten shows that the crash of the test above is one that forgets.
+// This shows that such a crash does set a plain sequence back.
 func TestUnwrittenLogIsForgotten(t *testing.T) {
+	servertest.Long(t)
 	t.Parallel()
 	server := start(t, forgetful...)
 	conn := direct(t, server.URL)
@@ -57,233 +64,176 @@ func TestUnwrittenLogIsForgotten(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	before := ask(t, conn, "SELECT max(nextval('s'))::text FROM generate_series(1, 100)")
+	before := column(t, conn, "SELECT max(nextval('s'))::text FROM generate_series(1, 100)")
 	if err := server.Crash(t.Context()); err != nil {
 		t.Fatal(err)
 	}
-	after := ask(t, direct(t, server.URL), "SELECT nextval('s')::text")
+	after := column(t, direct(t, server.URL), "SELECT nextval('s')::text")
 	if number(t, after[0]) > number(t, before[0]) {
 		t.Errorf("a bare sequence went on from %s with %s: nothing was forgotten", before[0], after[0])
 	}
 }
 
-func number(t testing.TB, s string) int {
-	t.Helper()
-	n, err := strconv.Atoi(s)
-	if err != nil {
+// If the clock is behind the sequence, the jump alone covers what a crash loses.
+func TestJumpWithoutTheClock(t *testing.T) {
+	servertest.Long(t)
+	t.Parallel()
+	server := start(t, forgetful...)
+	l, admin := open(t, server.URL), direct(t, server.URL)
+	column(t, admin, "SELECT setval('locker_tokens', $1)::text", time.Now().Add(time.Hour).UnixMicro())
+	release(t, l, acquire(t, l, request("k")))
+	column(t, admin, "BEGIN") // a commit would wake the WAL writer
+	column(t, admin, "SELECT max(nextval('locker_tokens'))::text FROM generate_series(1, 99000)")
+	last := acquire(t, l, request("k")).Token
+	if err := server.Crash(t.Context()); err != nil {
 		t.Fatal(err)
 	}
-	return n
+	if next := acquire(t, open(t, server.URL), request("k")).Token; next <= last {
+		t.Errorf("token %d follows %d", next, last)
+	}
 }
 
-// TestSequence is about where tokens come from: a sequence that is created, one that an administrator has created, and none.
-func TestSequence(t *testing.T) {
+// Each process that is alone on the server jumps. The jumps must not overtake the clock, which is
+// all that is left if the sequence is lost.
+func TestShortProgramsStayBehindTheClock(t *testing.T) {
+	servertest.Long(t)
 	t.Parallel()
 	server := start(t)
 	admin := direct(t, server.URL)
-	app := withRole(t, server.URL, "")
-	sequences := func() []string {
-		return ask(t, admin, "SELECT schemaname || '.' || sequencename FROM pg_sequences ORDER BY 1")
+	program := func() uint64 {
+		eventually(t, "no program is left", func() bool {
+			return len(column(t, admin, "SELECT mode FROM pg_locks WHERE locktype = 'advisory'")) == 0
+		})
+		l := open(t, server.URL)
+		defer l.Close()
+		return acquire(t, l, request("k")).Token
 	}
-
-	without := open(t, app) // the role may not create one
-	if got := sequences(); len(got) > 0 {
-		t.Fatalf("there are sequences: %q", got)
+	var last uint64
+	for range 30 {
+		last = program()
 	}
-	if got := without.Capabilities().Fencing; got != locker.FencingRestart {
-		t.Errorf("without a sequence tokens survive %v", got)
-	}
-	lease := acquire(t, without, request("k"))
-	if again := acquire(t, without, request("other")); again.Token <= lease.Token {
-		t.Errorf("token %d follows %d", again.Token, lease.Token)
-	}
-
-	forbidden := open(t, server.URL+"&ddl=false")
-	if got := sequences(); len(got) > 0 {
-		t.Fatalf("WithoutDDL has created %q", got)
-	}
-	release(t, without, lease)
-	release(t, forbidden, acquire(t, forbidden, request("k")))
-
-	if _, err := admin.Exec(t.Context(), `CREATE SCHEMA "my ""locks"`); err != nil {
-		t.Fatal(err)
-	}
-	config := settings(t, server.URL)
-	named, err := pgbackend.New(t.Context(), config, pgbackend.Options{Sequence: `my "locks.It's`})
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer named.Close()
-	if got, want := sequences(), `my "locks.It's`; len(got) != 1 || got[0] != want {
-		t.Errorf("there are the sequences %q, want %s", got, want)
-	}
-	first := acquire(t, named, request("k"))
-	release(t, named, first)
-	if second := acquire(t, named, request("k")); second.Token != first.Token+16 {
-		t.Errorf("token %d follows %d", second.Token, first.Token)
-	}
-
-	// The lines for administrators, as the documentation has them.
-	if _, err := admin.Exec(t.Context(), "CREATE SEQUENCE public.locker_tokens INCREMENT 16 MAXVALUE 9007199254740991; "+
-		"GRANT USAGE, SELECT, UPDATE ON SEQUENCE public.locker_tokens TO app"); err != nil {
-		t.Fatal(err)
-	}
-	with := open(t, app+"&ddl=false")
-	if got := with.Capabilities().Fencing; got != locker.FencingCrash {
-		t.Errorf("with a sequence tokens survive %v", got)
-	}
-	lease = acquire(t, with, request("k2"))
-	// Tokens of those that were opened before would be no match for these: they notice.
-	_, err = without.Acquire(t.Context(), request("k3"))
-	mustSay(t, err, "open it again")
-	release(t, with, acquire(t, with, request("k3"))) // what was undone may be under way still
-	release(t, with, lease)
-}
-
-// TestSequenceIsUnfit is about sequences that would not give each grant a greater token than the one before.
-func TestSequenceIsUnfit(t *testing.T) {
-	t.Parallel()
-	rawURL := shared(t)
-	admin := direct(t, rawURL)
-	for _, settings := range []string{"CACHE 10 INCREMENT 16", "INCREMENT -1", "INCREMENT 15", "INCREMENT 17", "AS integer INCREMENT 16"} {
-		if _, err := admin.Exec(t.Context(), "CREATE SEQUENCE unfit "+settings+"; SELECT nextval('unfit')"); err != nil {
-			t.Fatal(err)
-		}
-		const cure = `ALTER SEQUENCE "public"."unfit" AS bigint INCREMENT 16 MAXVALUE 9007199254740991 CACHE 1`
-		refused(t, rawURL+"&sequence=public.unfit", cure)
-		if _, err := admin.Exec(t.Context(), cure); err != nil {
-			t.Fatal(err)
-		}
-		l := open(t, rawURL+"&sequence=public.unfit")
-		release(t, l, acquire(t, l, request("k")))
-		if _, err := admin.Exec(t.Context(), "DROP SEQUENCE unfit"); err != nil {
-			t.Fatal(err)
-		}
+	column(t, admin, "DROP SEQUENCE locker_tokens")
+	if next := program(); next <= last {
+		t.Errorf("token %d follows %d, which was %v ahead of the clock", next, last, time.Duration(last-next)*time.Microsecond)
 	}
 }
 
-// TestSequenceIsDropped goes on without a word when an administrator takes the sequence away.
-func TestSequenceIsDropped(t *testing.T) {
-	t.Parallel()
-	server := start(t)
-	l := open(t, server.URL)
-	admin := direct(t, server.URL)
-	lease := acquire(t, l, request("k"))
-	if _, err := admin.Exec(t.Context(), "DROP SEQUENCE public.locker_tokens"); err != nil {
-		t.Fatal(err)
-	}
-	other := acquire(t, l, request("other"))
-	release(t, l, lease)
-	next := acquire(t, l, request("k"))
-	if next.Token <= lease.Token {
-		t.Errorf("token %d follows %d", next.Token, lease.Token)
-	}
-	release(t, l, next)
-	release(t, l, other)
-}
-
-// TestSequenceIsSetBack: somebody has restored yesterday's data, and the sequence with it.
-func TestSequenceIsSetBack(t *testing.T) {
-	t.Parallel()
-	server := start(t)
-	l := open(t, server.URL)
-	before := acquire(t, l, request("k"))
-	release(t, l, before)
-	ask(t, direct(t, server.URL), "SELECT setval('public.locker_tokens', 5)::text")
-	for range 3 {
-		next := acquire(t, l, request("k"))
-		if next.Token <= before.Token {
-			t.Errorf("token %d follows %d", next.Token, before.Token)
-		}
-		release(t, l, next)
-		before = next
-	}
-}
-
-// TestSequenceIsDroppedForGood: a backend that may not create another one does not go on with tokens that are smaller.
-func TestSequenceIsDroppedForGood(t *testing.T) {
-	t.Parallel()
-	server := start(t)
-	admin := direct(t, server.URL)
-	const create = "CREATE SEQUENCE public.locker_tokens INCREMENT 16 MAXVALUE 9007199254740991"
-	ask(t, admin, create)
-	l := open(t, server.URL+"&ddl=false")
-	lease := acquire(t, l, request("k"))
-	release(t, l, lease)
-	ask(t, admin, "DROP SEQUENCE public.locker_tokens")
-	for range 2 {
-		_, err := l.Acquire(t.Context(), lasting(request("k"), 2*long)) // on a new session
-		mustSay(t, err, create)
-	}
-	ask(t, admin, create)
-	for _, req := range []locker.Request{request("k"), lasting(request("k"), long/2)} { // the first one's session knew the old sequence
-		next := acquire(t, l, req)
-		if next.Token <= lease.Token {
-			t.Errorf("token %d follows %d, with a new sequence", next.Token, lease.Token)
-		}
-		release(t, l, next)
-		lease = next
-	}
-	next := acquire(t, l, lasting(request("k"), 2*long))
-	if next.Token <= lease.Token {
-		t.Errorf("token %d follows %d", next.Token, lease.Token)
-	}
-	release(t, l, next)
-}
-
-// TestSessionEndsBeforeItsToken ends a session that has got a lock while the token is drawn on another. By then all that it held is known to be
-// free, so the lock is asked for again.
-func TestSessionEndsBeforeItsToken(t *testing.T) {
-	t.Parallel()
-	rawURL := shared(t)
-	admin := direct(t, rawURL)
-	var l *pgbackend.Backend
-	var neighbour locker.Lease
-	var session atomic.Pointer[pgbackend.Session] // to be ended
-	l = tap(t, rawURL+"&ddl=false&sequence=public.none", func(_ *tapped, p []byte) ([]byte, error) {
-		if !strings.Contains(string(p), "pg_logical_emit_message") {
-			return p, nil
-		}
-		if s := session.Swap(nil); s != nil {
-			if _, err := admin.Exec(t.Context(), "SELECT pg_terminate_backend($1)", s.PID); err != nil {
-				t.Error(err)
-			}
-			if _, err := l.Extend(t.Context(), neighbour); !errors.Is(err, locker.ErrLost) {
-				t.Errorf("a lock of the same session: %v, want ErrLost", err)
-			}
-		}
-		return p, nil
-	})
-	neighbour = acquire(t, l, request("neighbour"))
-	s, ok, err := l.InspectSession(t.Context(), "neighbour")
-	if err != nil || !ok {
-		t.Fatalf("the session of a held lock: %v, %v", ok, err)
-	}
-	session.Store(&s)
-	lease := granted(t, wait(t.Context(), l, request("k")))
-	if session.Load() != nil {
-		t.Error("no session was ended")
-	}
-	release(t, l, lease)
-}
-
-// TestTokensSurviveFailover promotes a standby. What it has not heard of is covered by its clock.
 func TestTokensSurviveFailover(t *testing.T) {
+	servertest.Long(t)
 	t.Parallel()
 	primary := start(t)
 	l := open(t, primary.URL)
 	standby := standbyOf(t, primary)
-	lease, told := evictable(t, l, "k", long)
+	lease, lost := revocable(t, l, "k", long)
 	for range 100 {
 		lease = acquire(t, l, request("k"+strconv.Itoa(int(lease.Token))))
 	}
 	if err := primary.Kill(t.Context()); err != nil {
 		t.Fatal(err)
 	}
-	mustBeTold(t, told)
-	ask(t, direct(t, standby.URL), "SELECT pg_promote()::text")
+	wantDisconnected(t, lost)
+	column(t, direct(t, standby.URL), "SELECT pg_promote()::text")
 	next := open(t, standby.URL)
 	if got := acquire(t, next, request("k")); got.Token <= lease.Token {
 		t.Errorf("token %d follows %d", got.Token, lease.Token)
 	}
+}
+
+// A jump is safe only while no other session issues tokens. Even a former waiter prevents it.
+func TestNoJumpBesideAnotherSession(t *testing.T) {
+	t.Parallel()
+	server := start(t)
+	holder, waiter := open(t, server.URL), open(t, server.URL)
+	column(t, direct(t, server.URL), "SELECT setval('locker_tokens', $1)::text", time.Now().Add(time.Hour).UnixMicro())
+	last := acquire(t, holder, request("k")).Token
+	req := request("k")
+	waitAtServer(t, waiter, req)
+	release(t, waiter, locker.Lease{Key: req.Key, ID: req.ID})
+	_ = holder.Close()
+	if next := cycle(t, open(t, server.URL), last); next-last > 100*16 {
+		t.Errorf("the sequence jumped from %d to %d", last, next)
+	}
+}
+
+// New sessions move the sequence while other clients issue tokens.
+func TestTokenOrderWhileClientsStart(t *testing.T) {
+	t.Parallel()
+	rawURL := shared(t)
+	var last atomic.Uint64
+	var all sync.WaitGroup
+	for range 4 {
+		all.Go(func() {
+			for range 4 {
+				l := open(t, rawURL)
+				for range 20 {
+					lease := acquire(t, l, request("k"))
+					if before := last.Swap(lease.Token); before >= lease.Token {
+						t.Errorf("token %d follows %d", lease.Token, before)
+					}
+					release(t, l, lease)
+				}
+				_ = l.Close()
+			}
+		})
+	}
+	all.Wait()
+}
+
+// A waiter of an earlier version has its token before it has the key. Nobody may overtake it.
+func TestReservedTokenIsRespected(t *testing.T) {
+	t.Parallel()
+	forBothWaits(t, func(t *testing.T, rawURL string) {
+		holder, waiter, earlier := open(t, rawURL), open(t, rawURL), direct(t, shared(t))
+		held := acquire(t, holder, request("k"))
+		waiting := waitAtServer(t, waiter, request("k"))
+		column(t, earlier, "SELECT pg_advisory_lock($1)::text", query.KeyOf(t.Name()+":", "k").Reserved)
+		release(t, holder, held)
+		select {
+		case got := <-waiting:
+			t.Fatalf("got %+v, %v while a token is reserved", got.lease, got.err)
+		case <-time.After(200 * time.Millisecond):
+		}
+		exec(t, earlier, "SELECT pg_advisory_unlock_all()")
+		release(t, waiter, granted(t, waiting))
+	})
+}
+
+// A process that starts after a restore has seen no token, and is not alone on the server.
+func TestRollingRestartAfterRestore(t *testing.T) {
+	t.Parallel()
+	server := start(t)
+	running, admin := open(t, server.URL), direct(t, server.URL)
+	last := cycle(t, running, 0)
+	for _, age := range []time.Duration{0, time.Hour} {
+		dumped := int64(last) - age.Microseconds()
+		for range 100 {
+			last = cycle(t, running, last)
+		}
+		column(t, admin, "SELECT setval('locker_tokens', $1)::text", dumped)
+		last = cycle(t, open(t, server.URL), last)
+	}
+}
+
+// A dump does not carry transaction IDs to the new server. The backend warns of that, and the
+// statements in the warning put tokens back in order.
+func TestTransactionIDsAfterRestore(t *testing.T) {
+	t.Parallel()
+	from, to := start(t), start(t)
+	var log bytes.Buffer
+	before := openConfig(t, from.URL+"&ddl=false", locker.Config{Logger: slog.New(slog.NewTextHandler(&log, nil))})
+	if !strings.Contains(log.String(), "WARN") || !strings.Contains(log.String(), "dump and restore") {
+		t.Errorf("Open logged %q, want a warning", log.String())
+	}
+	var last uint64
+	for range 100 {
+		last = cycle(t, before, last)
+	}
+	after := open(t, withRole(t, to.URL, "")+"&ddl=false")
+	if token := cycle(t, after, 0); token > last {
+		t.Fatalf("the new server is not behind: token %d follows %d", token, last)
+	}
+	_, procedure, _ := strings.Cut(wantFinding(t, after, "tokens", locker.SeverityWarning), " run ")
+	exec(t, direct(t, to.URL), strings.Replace(procedure, "<role>", "app", 1))
+	cycle(t, after, last)
+	wantFinding(t, after, "tokens", locker.SeverityOK)
 }

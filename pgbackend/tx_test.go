@@ -2,6 +2,7 @@ package pgbackend_test
 
 import (
 	"context"
+	"database/sql"
 	"errors"
 	"strings"
 	"sync"
@@ -9,6 +10,7 @@ import (
 	"time"
 
 	"github.com/jackc/pgx/v5"
+	"github.com/jackc/pgx/v5/stdlib"
 
 	"github.com/locker/locker"
 	"github.com/locker/locker/pgbackend"
@@ -23,7 +25,6 @@ func begin(t testing.TB, conn *pgx.Conn) pgx.Tx {
 	return tx
 }
 
-// TestLockTx takes locks in transactions of the program's own. They exclude each other and those of a Backend.
 func TestLockTx(t *testing.T) {
 	t.Parallel()
 	rawURL := shared(t)
@@ -35,13 +36,13 @@ func TestLockTx(t *testing.T) {
 		t.Fatal(err)
 	}
 	if _, err := l.Acquire(t.Context(), try("k")); !errors.Is(err, locker.ErrHeld) {
-		t.Errorf("acquire of what a transaction has locked: %v, want ErrHeld", err)
+		t.Errorf("acquire of a key locked by a transaction: %v, want ErrHeld", err)
 	}
 	if _, err := l.Inspect(t.Context(), "k"); !errors.Is(err, errors.ErrUnsupported) {
-		t.Errorf("inspect of what a transaction has locked: %v, want ErrUnsupported", err)
+		t.Errorf("inspect of a key locked by a transaction: %v, want ErrUnsupported", err)
 	}
 	if _, ok, err := l.InspectSession(t.Context(), "k"); err != nil || !ok {
-		t.Errorf("the session of what a transaction has locked: %v, %v", ok, err)
+		t.Errorf("the session of a key locked by a transaction: %v, %v", ok, err)
 	}
 	waiting := wait(t.Context(), l, request("k"))
 	other := begin(t, two)
@@ -73,7 +74,6 @@ func TestLockTx(t *testing.T) {
 	release(t, l, acquire(t, l, try("k")))
 }
 
-// TestLockTxIsolation: a transaction whose snapshot is older than its lock is refused, and gets none.
 func TestLockTxIsolation(t *testing.T) {
 	t.Parallel()
 	rawURL := shared(t)
@@ -83,7 +83,7 @@ func TestLockTxIsolation(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		mustSay(t, l.LockTx(t.Context(), tx, "k"), "READ COMMITTED")
+		wantError(t, l.LockTx(t.Context(), tx, "k"), "READ COMMITTED")
 		release(t, l, acquire(t, l, try("k")))
 		if err := tx.Rollback(t.Context()); err != nil {
 			t.Fatal(err)
@@ -91,7 +91,7 @@ func TestLockTxIsolation(t *testing.T) {
 	}
 	release := acquire(t, l, try("k"))
 	tx := begin(t, conn)
-	ask(t, conn, "SELECT set_config('lock_timeout', '10', true)")
+	column(t, conn, "SELECT set_config('lock_timeout', '10', true)")
 	if err := l.LockTx(t.Context(), tx, "k"); !errors.Is(err, locker.ErrHeld) {
 		t.Errorf("LockTx with a lock_timeout: %v, want ErrHeld", err)
 	}
@@ -100,7 +100,6 @@ func TestLockTxIsolation(t *testing.T) {
 	}
 }
 
-// TestLockTxPrefix is about the name of a lock that LockTx and programs in other languages take.
 func TestLockTxPrefix(t *testing.T) {
 	t.Parallel()
 	rawURL := shared(t)
@@ -115,39 +114,37 @@ func TestLockTxPrefix(t *testing.T) {
 		t.Fatal(err)
 	}
 	if _, err := l.Acquire(t.Context(), try("tx prefix")); !errors.Is(err, locker.ErrHeld) {
-		t.Errorf("acquire of what a transaction has locked: %v, want ErrHeld", err)
+		t.Errorf("acquire of a key locked by a transaction: %v, want ErrHeld", err)
 	}
 	if err := tx.Rollback(t.Context()); err != nil {
 		t.Fatal(err)
 	}
-	// The documented name: the first 64 bits of a SHA-256.
 	const byHand = "SELECT pg_advisory_lock(('x' || encode(substr(sha256(convert_to('locker:', 'UTF8') || '\\x00'::bytea || " +
 		"convert_to('tx prefix', 'UTF8')), 1, 8), 'hex'))::bit(64)::int8)::text"
-	ask(t, conn, byHand)
+	column(t, conn, byHand)
 	if _, err := l.Acquire(t.Context(), try("tx prefix")); !errors.Is(err, locker.ErrHeld) {
-		t.Errorf("acquire of what SQL has locked by hand: %v, want ErrHeld", err)
+		t.Errorf("acquire of a key locked in SQL: %v, want ErrHeld", err)
 	}
-	ask(t, conn, "SELECT pg_advisory_unlock_all()::text")
+	column(t, conn, "SELECT pg_advisory_unlock_all()::text")
 	release(t, l, acquire(t, l, try("tx prefix")))
 
 	tx = begin(t, conn)
-	mustSay(t, pgbackend.LockTx(t.Context(), tx, ""), "empty")
-	mustSay(t, pgbackend.LockTx(t.Context(), tx, strings.Repeat("k", locker.MaxKeyLength+1)), "512")
+	wantError(t, pgbackend.LockTx(t.Context(), tx, ""), "empty")
+	wantError(t, pgbackend.LockTx(t.Context(), tx, strings.Repeat("k", locker.MaxKeyLength+1)), "512")
 	if _, err := tx.Exec(t.Context(), "SELECT 1"); err != nil {
-		t.Errorf("a bad key has hurt the transaction: %v", err)
+		t.Errorf("a bad key aborted the transaction: %v", err)
 	}
 	if err := tx.Rollback(t.Context()); err != nil {
 		t.Fatal(err)
 	}
 }
 
-// TestGuard writes with tokens in the order in which late writers come.
 func TestGuard(t *testing.T) {
 	t.Parallel()
 	server := start(t)
 	conn := direct(t, server.URL)
 	tx := begin(t, conn)
-	mustSay(t, pgbackend.Guard(t.Context(), tx, "k", 1), "GuardTable")
+	wantError(t, pgbackend.Guard(t.Context(), tx, "k", 1), "GuardTable")
 	if err := tx.Rollback(t.Context()); err != nil {
 		t.Fatal(err)
 	}
@@ -166,7 +163,7 @@ func TestGuard(t *testing.T) {
 		{"k", 9, true, locker.ErrStaleToken},
 		{"other", 5, true, nil},
 		{"k", 20, false, nil},
-		{"k", 11, true, nil}, // what is rolled back was not seen
+		{"k", 11, true, nil},
 		{"k", top, true, nil},
 		{"k", top - 1, true, locker.ErrStaleToken},
 	} {
@@ -183,14 +180,14 @@ func TestGuard(t *testing.T) {
 		}
 	}
 	tx = begin(t, conn)
-	mustSay(t, pgbackend.Guard(t.Context(), tx, "k", 0), "token 0")
-	mustSay(t, pgbackend.Guard(t.Context(), tx, "k", top+1), "give that of a held lock")
+	wantError(t, pgbackend.Guard(t.Context(), tx, "k", 0), "token 0")
+	wantError(t, pgbackend.Guard(t.Context(), tx, "k", top+1), "invalid token")
 	if err := tx.Rollback(t.Context()); err != nil {
 		t.Fatal(err)
 	}
 }
 
-// TestGuardExcludes lets writers with different tokens meet: whoever comes second waits, and is refused if its token is the older.
+// Of two concurrent writers the second waits, and is rejected if its token is lower.
 func TestGuardExcludes(t *testing.T) {
 	t.Parallel()
 	server := start(t)
@@ -203,7 +200,7 @@ func TestGuardExcludes(t *testing.T) {
 		conn := direct(t, server.URL)
 		writers.Go(func() {
 			for n := range 25 {
-				token := uint64(1 + (n*8+i*37)%200) // in another order each
+				token := uint64(1 + (n*8+i*37)%200)
 				tx, err := conn.Begin(t.Context())
 				if err != nil {
 					t.Error(err)
@@ -225,7 +222,7 @@ func TestGuardExcludes(t *testing.T) {
 		})
 	}
 	writers.Wait()
-	rows := ask(t, setUp, "SELECT token::text FROM account ORDER BY n")
+	rows := column(t, setUp, "SELECT token::text FROM account ORDER BY n")
 	for i := range rows[1:] {
 		if number(t, rows[i+1]) < number(t, rows[i]) {
 			t.Fatalf("a write with token %s followed one with %s", rows[i+1], rows[i])
@@ -234,4 +231,37 @@ func TestGuardExcludes(t *testing.T) {
 	if last := number(t, rows[len(rows)-1]); last != 200 {
 		t.Errorf("the last write has token %d, want 200", last)
 	}
+}
+
+func TestDatabaseSQL(t *testing.T) {
+	t.Parallel()
+	server := start(t)
+	exec(t, direct(t, server.URL), pgbackend.GuardTable)
+	plain, prefixed := open(t, server.URL), open(t, server.URL+"&prefix=app:")
+	db := stdlib.OpenDB(*settings(t, server.URL))
+	defer db.Close()
+	ctx := t.Context()
+	tx, err := db.BeginTx(ctx, nil)
+	if err != nil {
+		t.Fatal(err)
+	}
+	err = errors.Join(pgbackend.LockSQLTx(ctx, tx, "k"), prefixed.LockSQLTx(ctx, tx, "other"), pgbackend.GuardSQL(ctx, tx, "k", 2))
+	if err != nil {
+		t.Fatal(err)
+	}
+	wantHeld(t, plain, "k")
+	wantHeld(t, prefixed, "other")
+	if err := pgbackend.GuardSQL(ctx, tx, "k", 1); !errors.Is(err, locker.ErrStaleToken) {
+		t.Errorf("got %v, want ErrStaleToken", err)
+	}
+	if err := tx.Commit(); err != nil {
+		t.Fatal(err)
+	}
+	cycle(t, plain, 0)
+
+	if tx, err = db.BeginTx(ctx, &sql.TxOptions{Isolation: sql.LevelSerializable}); err != nil {
+		t.Fatal(err)
+	}
+	wantError(t, pgbackend.LockSQLTx(ctx, tx, "k"), "READ COMMITTED")
+	_ = tx.Rollback()
 }

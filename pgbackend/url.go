@@ -5,13 +5,17 @@ import (
 	"errors"
 	"fmt"
 	"net/url"
-	"slices"
+	"regexp"
 	"strconv"
 	"strings"
 
+	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgconn"
+	"github.com/jackc/pgx/v5/pgxpool"
 
 	"github.com/locker/locker"
+	"github.com/locker/locker/internal/backend/urlparam"
+	"github.com/locker/locker/pgbackend/internal/wire"
 )
 
 func init() {
@@ -19,147 +23,107 @@ func init() {
 	locker.Register("postgresql", open)
 }
 
-// open makes a Backend from a URL as PostgreSQL's own clients take it, with parameters of our own:
-//
-//	postgres://user:password@host:5432/database?sslmode=verify-full&prefix=app:&waiters=8
-//	postgres://h1,h2:5433/database?target_session_attrs=read-write
-//	postgres:///database?host=/run/postgresql
+// ignored lists parameters of libpq and Prisma that pgx would send to the server as settings.
+// None of them affects locks.
+var ignored = []string{
+	"keepalives", "keepalives_idle", "keepalives_interval", "keepalives_count",
+	"fallback_application_name", "sslcompression",
+	"schema", "pgbouncer", "connection_limit", "pool_timeout",
+}
+
 func open(ctx context.Context, cfg locker.Config) (locker.Locker, error) {
-	settings, opts, err := fromURL(cfg)
+	config, opts, err := parseURL(cfg.URL)
 	if err != nil {
-		return nil, &locker.Error{Op: "open", Backend: name, Err: err}
+		return nil, wrap("open", "", err)
 	}
 	opts.Logger = cfg.Logger
-	b, err := newBackend(ctx, settings, opts)
+	if cfg.Dial != nil {
+		config.DialFunc = cfg.Dial
+		config.LookupFunc = func(_ context.Context, host string) ([]string, error) {
+			return []string{host}, nil // the dialer resolves names
+		}
+	}
+	b, err := New(ctx, config, opts)
 	if err != nil {
-		return nil, err
+		return nil, explainParameter(err, cfg.URL.Query())
 	}
 	return b, nil
 }
 
-// passed are the parameters that are PostgreSQL's own.
-var passed = []string{
-	"application_name", "channel_binding", "connect_timeout", "host", "passfile", "port", "service", "servicefile",
-	"sslcert", "sslkey", "sslmode", "sslnegotiation", "sslpassword", "sslrootcert", "sslsni", "target_session_attrs",
-}
-
-// fromURL reads the settings. No error repeats what may be a password.
-func fromURL(cfg locker.Config) (*pgconn.Config, Options, error) {
+// parseURL takes this package's parameters and leaves the rest to pgx.
+func parseURL(u *url.URL) (*pgx.ConnConfig, Options, error) {
 	var opts Options
-	own := map[string]func(string) error{
-		"prefix":   text(&opts.Prefix),
-		"sequence": text(&opts.Sequence),
-		"waiters":  number(&opts.Waiters, 1),
-		"ddl":      forbidden(&opts.WithoutDDL),
-	}
-	settings := map[string]string{}
-	for param, values := range cfg.URL.Query() {
-		read, ours := own[param]
-		if !ours && !slices.Contains(passed, param) {
-			known := slices.Clone(passed)
-			for name := range own {
-				known = append(known, name)
-			}
-			slices.Sort(known)
-			// Its name is not told: it may be the rest of a password with an "&".
-			return nil, opts, fmt.Errorf("a parameter is unknown: known are %s", strings.Join(known, ", "))
-		}
-		if len(values) != 1 {
-			return nil, opts, fmt.Errorf("the parameter %s is given %d times", param, len(values))
-		}
-		if !ours {
-			settings[param] = values[0]
-		} else if err := read(values[0]); err != nil {
-			return nil, opts, fmt.Errorf("the parameter %s %w", param, err)
-		}
-	}
-	if user := cfg.URL.User.Username(); user != "" {
-		settings["user"] = user
-	}
-	if password, ok := cfg.URL.User.Password(); ok {
-		settings["password"] = password
-	}
-	if database := strings.Trim(cfg.URL.Path, "/"); database != "" {
-		settings["dbname"] = database
-	}
-	if err := hosts(cfg.URL, settings); err != nil {
+	ddl := true
+	rest, err := urlparam.Set{
+		"prefix":    urlparam.String(&opts.Prefix),
+		"sequence":  urlparam.String(&opts.Sequence),
+		"ddl":       urlparam.Bool(&ddl),
+		"waiters":   urlparam.Int(&opts.Waiters, 1),
+		"max_conns": urlparam.Int(&opts.MaxConns, 3),
+		"max_locks": urlparam.Int(&opts.MaxLocks, 1),
+	}.Take(u.Query())
+	if err != nil {
 		return nil, opts, err
 	}
-	config, err := pgconn.ParseConfig(dsn(settings))
+	opts.WithoutDDL = !ddl
+	connString, err := connString(u, rest)
 	if err != nil {
-		// Its own text repeats the settings, and may repeat the password.
-		if cause := errors.Unwrap(err); cause != nil {
-			return nil, opts, fmt.Errorf("the settings are bad: %w", cause)
-		}
-		return nil, opts, errors.New("the settings are bad: check the values of the URL's parameters")
+		return nil, opts, err
 	}
-	if cfg.Dial != nil {
-		config.DialFunc = cfg.Dial
-		config.LookupFunc = func(_ context.Context, host string) ([]string, error) { return []string{host}, nil } // the dialer's business
+	config, err := pgxpool.ParseConfig(connString)
+	if parseErr, ok := errors.AsType[*pgconn.ParseConfigError](err); ok {
+		parseErr.ConnString = "" // pgx redacts passwords only on a best-effort basis
+		err = errors.New(strings.TrimPrefix(parseErr.Error(), "cannot parse ``: "))
 	}
-	return config, opts, nil
+	if err != nil {
+		return nil, opts, fmt.Errorf("invalid connection settings: %w", err)
+	}
+	for _, param := range ignored {
+		delete(config.ConnConfig.RuntimeParams, param)
+	}
+	return config.ConnConfig, opts, nil
 }
 
-// hosts adds what the URL says of servers. With several of them one that can be written to is looked for.
-func hosts(u *url.URL, settings map[string]string) error {
-	if u.Host == "" {
-		return nil
+// connString rebuilds the URL for pgx, with the given parameters.
+func connString(u *url.URL, params url.Values) (string, error) {
+	database := strings.Trim(u.Path, "/")
+	if u.Opaque != "" {
+		return "", errors.New(`missing // after "postgres:"`)
 	}
-	if settings["host"] != "" || settings["port"] != "" {
-		return errors.New("the URL names a server twice: give it as host or as parameters host and port")
+	if _, tail, _ := strings.Cut(database, "&"); strings.Contains(tail, "=") {
+		return "", errors.New("the database name contains a parameter: start the parameters with ?")
 	}
-	var names, ports []string
-	for host := range strings.SplitSeq(u.Host, ",") {
-		one := url.URL{Host: host}
-		name, port := one.Hostname(), one.Port()
-		if name == "" {
-			name = "localhost"
-		}
-		if port == "" {
-			port = "5432"
-		}
-		names, ports = append(names, name), append(ports, port)
+	if _, err := strconv.Atoi(params.Get("connect_timeout")); err != nil && params.Has("connect_timeout") {
+		return "", errors.New("URL parameter connect_timeout must be a whole number of seconds, such as 5")
 	}
-	settings["host"], settings["port"] = strings.Join(names, ","), strings.Join(ports, ",")
-	if len(names) > 1 && settings["target_session_attrs"] == "" {
-		settings["target_session_attrs"] = "read-write"
+	if strings.Contains(u.Host, ",") && params.Get("target_session_attrs") == "" {
+		params.Set("target_session_attrs", "read-write")
 	}
-	return nil
+	host := u.Host
+	if strings.HasPrefix(host, ":") {
+		host = "localhost" + host
+	}
+	rebuilt := url.URL{
+		Scheme: "postgres", User: u.User, Host: host, Path: "/" + database,
+		RawQuery: strings.ReplaceAll(params.Encode(), "+", "%20"), // pgx takes "+" literally
+	}
+	return rebuilt.String(), nil
 }
 
-// dsn writes settings in libpq's other form, in which hosts and passwords need no care.
-func dsn(settings map[string]string) string {
-	pairs := make([]string, 0, len(settings))
-	for name, value := range settings {
-		pairs = append(pairs, name+"='"+strings.NewReplacer(`\`, `\\`, `'`, `\'`).Replace(value)+"'")
-	}
-	return strings.Join(pairs, " ")
-}
+// rejectedName finds the parameter in an error of PostgreSQL or PgBouncer.
+var rejectedName = regexp.MustCompile(`"(.+)"|startup parameter: (.+)`)
 
-func text(to *string) func(string) error {
-	return func(value string) error {
-		*to = value
-		return nil
+// explainParameter replaces the error for a URL parameter that the server does not know either.
+func explainParameter(err error, params url.Values) error {
+	pgErr, ok := errors.AsType[*pgconn.PgError](err)
+	if !ok || pgErr.Code != wire.UndefinedObject && pgErr.Code != wire.ProtocolViolation {
+		return err
 	}
-}
-
-func number(to *int, least int) func(string) error {
-	return func(value string) error {
-		n, err := strconv.Atoi(value)
-		if err != nil || n < least {
-			return fmt.Errorf("must be a number from %d", least)
-		}
-		*to = n
-		return nil
+	m := rejectedName.FindStringSubmatch(pgErr.Message)
+	if m == nil || !params.Has(m[1]+m[2]) {
+		return err
 	}
-}
-
-func forbidden(to *bool) func(string) error {
-	return func(value string) error {
-		if value != "true" && value != "false" {
-			return errors.New("must be true or false")
-		}
-		*to = value == "false"
-		return nil
-	}
+	return wrap("open", "", fmt.Errorf("unsupported URL parameter %s (supported: ddl, max_conns, max_locks, "+
+		"prefix, sequence, waiters, pgx's parameters, and settings that the server or pooler accepts)",
+		urlparam.Quote(params, m[1]+m[2])))
 }

@@ -5,33 +5,34 @@ import (
 	"errors"
 	"net"
 	"slices"
+	"strings"
 	"sync"
 	"testing"
+	"time"
 
 	"github.com/locker/locker"
 )
 
-// TestBadURL is refused without a server, and without telling what may be a password.
 func TestBadURL(t *testing.T) {
 	t.Parallel()
 	for rawURL, words := range map[string]string{
-		"postgres://u:secret@h/db?waiter=3":                      "known are application_name",
+		"postgres://u:secret@h/db?connect_timeout=5s":            "number of seconds",
 		"postgres://u:p&secret=1@h/db?secret":                    "without a value",
-		"postgres://u:secret@h/db?waiters=none":                  "waiters must be a number from 1",
-		"postgres://u:secret@h/db?waiters=0":                     "waiters must be a number from 1",
+		"postgres://u:secret@h/db?waiters=none":                  "waiters must be an integer of at least 1",
+		"postgres://u:secret@h/db?waiters=0":                     "waiters must be an integer of at least 1",
 		"postgres://u:secret@h/db?waiters=2000":                  "1 to 1000",
 		"postgres://u:secret@h/db?ddl=no":                        "ddl must be true or false",
 		"postgres://u:secret@h/db?prefix=a&prefix=b":             "prefix is given 2 times",
 		"postgres://u:secret@h/db?prefix=a+b":                    "use a short name",
 		"postgres://u:secret@h/db?sequence=a.b.c":                "schema.name",
-		"postgres://u:secret@h/db?sslmode=perhaps":               "settings are bad",
-		"postgres://u:secret@h/db?host=other":                    "names a server twice",
+		"postgres://u:secret@h/db?sslmode=perhaps":               "invalid connection settings",
+		"postgres://u:secret@h/db&password=secret":               "parameter",
 		"postgres://u:secret@h:port/db":                          "port",
-		"postgres://u:secret@h/db?sslrootcert=/nowhere":          "settings are bad",
-		"postgres://u:secret@h/db?target_session_attrs=anything": "settings are bad",
+		"postgres://u:secret@h/db?sslrootcert=/nowhere":          "invalid connection settings",
+		"postgres://u:secret@h/db?target_session_attrs=anything": "invalid connection settings",
 	} {
 		_, err := locker.OpenLocker(t.Context(), rawURL, locker.Config{Dial: func(context.Context, string, string) (net.Conn, error) {
-			t.Errorf("%s: a server was asked", rawURL)
+			t.Errorf("%s: dialed a server", rawURL)
 			return nil, net.ErrClosed
 		}})
 		if err == nil {
@@ -39,11 +40,10 @@ func TestBadURL(t *testing.T) {
 			continue
 		}
 		t.Logf("%s: %v", rawURL, err)
-		mustSay(t, err, words)
+		wantError(t, err, words)
 	}
 }
 
-// TestHosts are tried one after the other.
 func TestHosts(t *testing.T) {
 	t.Parallel()
 	for rawURL, want := range map[string][]string{
@@ -60,14 +60,44 @@ func TestHosts(t *testing.T) {
 		_, err := locker.OpenLocker(t.Context(), rawURL, locker.Config{Dial: func(_ context.Context, _, addr string) (net.Conn, error) {
 			mu.Lock()
 			defer mu.Unlock()
-			if !slices.Contains(got, addr) { // with TLS and without
+			if !slices.Contains(got, addr) {
 				got = append(got, addr)
 			}
 			return nil, errors.New("no route")
 		}})
-		mustSay(t, err, "no route")
+		wantError(t, err, "no route")
 		if !slices.Equal(got, want) {
-			t.Errorf("%s: dialled %q, want %q", rawURL, got, want)
+			t.Errorf("%s: dialed %q, want %q", rawURL, got, want)
 		}
 	}
+}
+
+func TestPGPORT(t *testing.T) {
+	t.Setenv("PGPORT", "6543")
+	_, err := locker.OpenLocker(t.Context(), "postgres://u@h/db", locker.Config{
+		Dial: func(_ context.Context, _, addr string) (net.Conn, error) { return nil, errors.New("dialed " + addr) },
+	})
+	wantError(t, err, "dialed h:6543")
+}
+
+// An application's URL reaches the same locks, and cannot override the settings that they need.
+func TestApplicationURL(t *testing.T) {
+	t.Parallel()
+	holder := open(t, shared(t))
+	for _, params := range []string{
+		"search_path=other&TimeZone=UTC&options=-c%20work_mem%3D8MB",
+		"pool_max_conns=5&default_query_exec_mode=exec&user=" + settings(t, exampleURL).User,
+		"keepalives=1&keepalives_idle=30&schema=public&pgbouncer=true",
+		"statement_timeout=100&lock_timeout=1&options=-c%20idle_session_timeout%3D500",
+	} {
+		l := open(t, shared(t)+"&"+params)
+		lease := handoff(t, holder, l, "k")
+		if strings.Contains(params, "idle_session_timeout") {
+			time.Sleep(700 * time.Millisecond)
+		}
+		wantHeld(t, holder, "k")
+		release(t, l, lease)
+	}
+	refused(t, shared(t)+"&waiter=3", `unsupported URL parameter "waiter"`)
+	refused(t, start(t).URL+"&password=a&secret=b", "unsupported URL parameter [hidden")
 }

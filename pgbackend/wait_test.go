@@ -1,49 +1,173 @@
 package pgbackend_test
 
 import (
+	"bytes"
 	"context"
 	"errors"
 	"fmt"
+	"net/url"
 	"strconv"
 	"strings"
+	"sync"
 	"sync/atomic"
 	"testing"
 	"time"
 
+	"github.com/jackc/pgx/v5"
+
 	"github.com/locker/locker"
+	"github.com/locker/locker/internal/servertest"
 )
 
-// TestReleaseOpensTheGate releases a lock that was waited for before the waiter's link has carried the message that opens the
-// gate. When Release answers, others must be able to have the lock.
-func TestReleaseOpensTheGate(t *testing.T) {
+// forBothWaits runs a test with waiters that keep their lock, and with a pool too small for that.
+func forBothWaits(t *testing.T, test func(t *testing.T, rawURL string)) {
+	t.Helper()
+	t.Run("promoted", func(t *testing.T) { test(t, shared(t)) })
+	t.Run("transferred", func(t *testing.T) { test(t, shared(t)+"&max_conns=3") })
+}
+
+// The waiting session takes the lock itself, so repeated handoffs need no more connections.
+func TestWaiterIsPromoted(t *testing.T) {
 	t.Parallel()
-	rawURL := shared(t)
-	first, observer := open(t, rawURL), open(t, rawURL)
-	var slow atomic.Bool
-	second := tap(t, rawURL, func(c *tapped, p []byte) ([]byte, error) {
-		if c.role == "wait" && slow.Load() {
-			time.Sleep(200 * time.Millisecond) // the link's own time
+	rawURL := shared(t) + "&application_name=promoted"
+	one, other := open(t, rawURL), open(t, rawURL)
+	for range 20 {
+		lease := handoff(t, one, other, "k")
+		if session, _, err := one.InspectSession(t.Context(), "k"); err != nil || session.TTL != long {
+			t.Errorf("InspectSession = %+v, %v; want a TTL of %v", session, err, long)
+		}
+		release(t, other, lease)
+		one, other = other, one
+	}
+	if got := sessionsOf(t, direct(t, shared(t)), "promoted"); len(got) != 4 {
+		t.Errorf("sessions %q, want two for each backend", got)
+	}
+}
+
+func TestManyHandoffsOnFewSessions(t *testing.T) {
+	t.Parallel()
+	holder, waiter := open(t, shared(t)), open(t, shared(t)+"&application_name=shards")
+	for i := range 30 {
+		handoff(t, holder, waiter, strconv.Itoa(i))
+	}
+	if got := sessionsOf(t, direct(t, shared(t)), "shards"); len(got) > 10 {
+		t.Errorf("sessions %q, want at most 10", got)
+	}
+}
+
+// When Release returns, the key is free even if the waiter was slow to leave the queue.
+func TestReleaseWaitsForQueueLock(t *testing.T) {
+	t.Parallel()
+	holder, waiter := open(t, shared(t)), tap(t, shared(t)+"&max_conns=3", func(_ *tapped, p []byte) ([]byte, error) {
+		if bytes.Contains(p, []byte("EXECUTE locker_unlock")) {
+			time.Sleep(200 * time.Millisecond)
 		}
 		return p, nil
 	})
-	lease := acquire(t, first, request("k"))
-	waiting := waitAtServer(t, second, lasting(request("k"), gateIdle)) // too short for the session that waits
-	slow.Store(true)
-	release(t, first, lease)
-	release(t, second, granted(t, waiting))
-	lease, err := observer.Acquire(t.Context(), try("k"))
-	if errors.Is(err, locker.ErrHeld) {
-		t.Fatal("the lock is held when its Release has answered")
+	release(t, waiter, handoff(t, holder, waiter, "k"))
+	release(t, holder, acquire(t, holder, try("k")))
+}
+
+// A timeout can race with the grant. The session must not end up holding the key twice.
+func TestTimeoutAfterGrant(t *testing.T) {
+	t.Parallel()
+	forBothWaits(t, func(t *testing.T, rawURL string) {
+		holder, waiter := open(t, rawURL), tap(t, rawURL, func(_ *tapped, p []byte) ([]byte, error) {
+			return rewritten(p, "EXCEPTION", "RAISE lock_not_available; EXCEPTION"), nil
+		})
+		release(t, waiter, handoff(t, holder, waiter, "k"))
+		release(t, holder, acquire(t, holder, try("k")))
+	})
+}
+
+// A waiter needs no further message for its grant, and the server keeps it for the full TTL.
+func TestPartitionAtGrant(t *testing.T) {
+	servertest.Long(t)
+	t.Parallel()
+	holder := open(t, shared(t))
+	held := acquire(t, holder, request("k"))
+	var sent atomic.Pointer[time.Time]
+	waiter := tap(t, shared(t), func(_ *tapped, p []byte) ([]byte, error) {
+		switch {
+		case sent.Load() != nil:
+			return nil, nil
+		case bytes.Contains(p, []byte("EXECUTE locker_wait")):
+			sent.Store(new(time.Now()))
+			return p, holder.Release(t.Context(), held)
+		}
+		return p, nil
+	})
+	lease := granted(t, wait(t.Context(), waiter, withTTL(request("k"), 5*time.Second)))
+	if late := lease.Start.Sub(*sent.Load()); late > 0 {
+		t.Errorf("the lease starts %v after the wait was sent", late)
 	}
+	if d := early(lease, awaitFree(t, holder)); d > 0 {
+		t.Errorf("the key was free %v early", d)
+	}
+}
+
+// Goroutines that hand a key to each other do not starve other clients or LockTx.
+func TestLocalHandoffsYield(t *testing.T) {
+	t.Parallel()
+	client, err := locker.New(open(t, shared(t)))
 	if err != nil {
 		t.Fatal(err)
 	}
-	release(t, observer, lease)
+	defer client.Close()
+	var last atomic.Uint64
+	record := func(token uint64) {
+		if before := last.Swap(token); before >= token {
+			t.Errorf("token %d follows %d", token, before)
+		}
+	}
+	var done atomic.Bool
+	var all sync.WaitGroup
+	defer all.Wait()
+	defer done.Store(true)
+	for range 4 {
+		all.Go(func() {
+			for !done.Load() && !t.Failed() {
+				if err := client.Do(t.Context(), "k", func(_ context.Context, lock *locker.Lock) error {
+					record(lock.Token())
+					return nil
+				}); err != nil {
+					t.Error(err)
+				}
+			}
+		})
+	}
+	eventually(t, "the goroutines run", func() bool { return last.Load() > 0 })
+	other, conn := open(t, shared(t)), direct(t, shared(t))
+	exec(t, conn, "SET lock_timeout = '10s'")
+	for range 20 {
+		lease := granted(t, wait(t.Context(), other, request("k")))
+		record(lease.Token)
+		release(t, other, lease)
+		if err := pgx.BeginFunc(t.Context(), conn, func(tx pgx.Tx) error { return other.LockTx(t.Context(), tx, "k") }); err != nil {
+			t.Fatal(err)
+		}
+	}
 }
 
-// TestWithdrawnBeforeTheNext: a request that was given up is over at once, although another one of this process waits for the lock by
-// then, and goes on waiting.
-func TestWithdrawnBeforeTheNext(t *testing.T) {
+// Neither new keys nor new sessions add entries to pg_stat_statements.
+func TestStatStatements(t *testing.T) {
+	t.Parallel()
+	server := start(t, "-c", "shared_preload_libraries=pg_stat_statements")
+	admin, holder := direct(t, server.URL), open(t, server.URL)
+	exec(t, admin, "CREATE EXTENSION pg_stat_statements")
+	var entries [2]int
+	for round := range entries {
+		for i := range 10 {
+			handoff(t, holder, open(t, server.URL), fmt.Sprint(round, i))
+		}
+		entries[round] = number(t, column(t, admin, "SELECT count(*)::text FROM pg_stat_statements")[0])
+	}
+	if entries[1] > entries[0]+5 { // constants of different sizes give a few variants
+		t.Errorf("10 more keys and clients grew the entries from %d to %d", entries[0], entries[1])
+	}
+}
+
+func TestWithdrawBesideAnotherWaiter(t *testing.T) {
 	t.Parallel()
 	rawURL := shared(t)
 	other, b := open(t, rawURL), open(t, rawURL)
@@ -69,9 +193,10 @@ func TestWithdrawnBeforeTheNext(t *testing.T) {
 	release(t, other, lease)
 }
 
-// TestCreateIndexConcurrently does, as the work under a lock, what waits for every transaction that is older than itself, while
-// others wait for the lock: of this process and of another, for this key and, taking turns, for more keys than there are waiters.
+// CREATE INDEX CONCURRENTLY waits for older statements. It must finish under a lock that others
+// wait for.
 func TestCreateIndexConcurrently(t *testing.T) {
+	servertest.Long(t)
 	t.Parallel()
 	rawURL := shared(t)
 	holder, same, other := open(t, rawURL), open(t, rawURL), open(t, rawURL)
@@ -99,7 +224,7 @@ func TestCreateIndexConcurrently(t *testing.T) {
 		}
 		t.Logf("CREATE INDEX CONCURRENTLY took %v", time.Since(began))
 	}
-	ask(t, work, "DROP TABLE indexed") // the server is shared with the next run
+	column(t, work, "DROP TABLE indexed")
 	for _, lease := range leases {
 		release(t, holder, lease)
 	}
@@ -118,8 +243,8 @@ func TestCreateIndexConcurrently(t *testing.T) {
 	}
 }
 
-// TestWaitersAreFew lets 200 requests wait for 100 keys on 2 sessions.
-func TestWaitersAreFew(t *testing.T) {
+func TestWaitersTakeTurns(t *testing.T) {
+	servertest.Long(t)
 	t.Parallel()
 	const keys = 100
 	rawURL := shared(t) + "&waiters=2&application_name=few"
@@ -135,7 +260,7 @@ func TestWaitersAreFew(t *testing.T) {
 		waiting = append(waiting, wait(ctx, l, request(strconv.Itoa(i%keys))))
 	}
 	sessions := func() []string {
-		return ask(t, look, "SELECT application_name FROM pg_stat_activity WHERE application_name LIKE 'locker % few'")
+		return column(t, look, "SELECT application_name FROM pg_stat_activity WHERE application_name LIKE 'locker % few'")
 	}
 	for deadline := time.Now().Add(time.Second); time.Now().Before(deadline); time.Sleep(20 * time.Millisecond) {
 		if got := sessions(); len(got) > 4 {
@@ -143,7 +268,7 @@ func TestWaitersAreFew(t *testing.T) {
 		}
 	}
 	began := time.Now()
-	release(t, holder, leases[keys-1]) // the waiters have many other keys to wait for
+	release(t, holder, leases[keys-1])
 	var lease locker.Lease
 	select {
 	case a := <-waiting[keys-1]:
@@ -158,7 +283,7 @@ func TestWaitersAreFew(t *testing.T) {
 	cancel()
 	for i, answered := range waiting {
 		if i%keys == keys-1 {
-			continue // one of the two has it
+			continue
 		}
 		if a := <-answered; !errors.Is(a.err, context.Canceled) {
 			t.Fatalf("a cancelled wait: %v", a.err)
@@ -166,43 +291,74 @@ func TestWaitersAreFew(t *testing.T) {
 	}
 }
 
-// TestSlowSetUp has all sessions wait for longer than the TTL between their opening and their first statement.
-func TestSlowSetUp(t *testing.T) {
+func TestShortTTLAfterAWait(t *testing.T) {
 	t.Parallel()
 	rawURL := shared(t)
-	const ttl = 500 * time.Millisecond
-	holder := open(t, rawURL)
-	l := tap(t, rawURL, func(c *tapped, p []byte) ([]byte, error) {
-		if strings.Contains(string(p), "backend_start") { // the first
-			time.Sleep(gateIdle + 100*time.Millisecond)
-		}
-		return p, nil
-	})
-	release(t, l, acquire(t, l, lasting(request("free"), ttl)))
-	lease := acquire(t, holder, request("held"))
-	waiting := waitAtServer(t, l, lasting(request("held"), ttl))
-	release(t, holder, lease)
-	release(t, l, granted(t, waiting))
+	holder, waiter, observer := open(t, rawURL), open(t, rawURL), open(t, rawURL)
+	held := acquire(t, holder, request("k"))
+	const short = 300 * time.Millisecond
+	waiting := waitAtServer(t, waiter, withTTL(request("k"), short))
+	release(t, holder, held)
+	lease := granted(t, waiting)
+	if lease.TTL != short {
+		t.Errorf("granted for %v, want %v", lease.TTL, short)
+	}
+	next := acquire(t, observer, request("k"))
+	if early := time.Until(lease.Start.Add(short)); early > 0 {
+		t.Errorf("another has the lock %v before its TTL is over", early)
+	}
+	release(t, observer, next)
 }
 
-// gateIdle is the time after which a session that waits must not be idle.
-const gateIdle = 950 * time.Millisecond
-
-// TestSliceIsRefused: a session that could not be told how long to wait is not used to wait.
-func TestSliceIsRefused(t *testing.T) {
+func TestNonASCIIApplicationName(t *testing.T) {
 	t.Parallel()
-	rawURL := shared(t)
-	const limit = "SET lock_timeout = 375"
-	var told atomic.Int64
-	holder, waiter := open(t, rawURL), tap(t, rawURL, func(_ *tapped, p []byte) ([]byte, error) {
-		if strings.Contains(string(p), limit) && told.Add(1) == 1 {
-			return rewritten(p, limit, "SELECT 1/0"), nil
-		}
-		return p, nil
-	})
+	rawURL := shared(t) + "&application_name=" + url.QueryEscape(strings.Repeat("ö", 40))
+	holder, waiter := open(t, rawURL), open(t, rawURL)
 	held := acquire(t, holder, request("k"))
-	waiting := wait(t.Context(), waiter, request("k"))
-	eventually(t, "another session is told", func() bool { return told.Load() > 1 })
+	waiting := waitAtServer(t, waiter, request("k"))
 	release(t, holder, held)
-	release(t, waiter, granted(t, waiting))
+	lease := granted(t, waiting)
+	time.Sleep(1300 * time.Millisecond) // longer than a waiter's idle timeout
+	if _, err := waiter.Extend(t.Context(), lease); err != nil {
+		t.Errorf("a lock that was waited for is gone after a second: %v", err)
+	}
+}
+
+// A request polls if the server has no connection left for a waiter.
+func TestWaitWithoutConnection(t *testing.T) {
+	servertest.Long(t)
+	t.Parallel()
+	server := start(t)
+	for _, sql := range []string{"CREATE ROLE few LOGIN CONNECTION LIMIT 3", "GRANT CREATE ON SCHEMA public TO few"} {
+		if _, err := direct(t, server.URL).Exec(t.Context(), sql); err != nil {
+			t.Fatal(err)
+		}
+	}
+	u, err := url.Parse(server.URL)
+	if err != nil {
+		t.Fatal(err)
+	}
+	u.User = url.User("few")
+	l := open(t, u.String())
+	first := acquire(t, l, request("first"))
+	conn := direct(t, server.URL)
+	if _, err := conn.Exec(t.Context(), "GRANT ALL ON SEQUENCE locker_tokens TO PUBLIC"); err != nil {
+		t.Fatal(err)
+	}
+	other := open(t, server.URL)
+	leases := []locker.Lease{first}
+	for _, key := range []string{"second", "third", "fourth"} {
+		held := acquire(t, other, request(key))
+		waiting := wait(t.Context(), l, request(key))
+		time.Sleep(300 * time.Millisecond)
+		release(t, other, held)
+		leases = append(leases, granted(t, waiting))
+	}
+	for _, lease := range leases {
+		lease.TTL = long
+		if _, err := l.Extend(t.Context(), lease); err != nil {
+			t.Errorf("extending %q: %v", lease.Key, err)
+		}
+		release(t, l, lease)
+	}
 }

@@ -98,9 +98,9 @@ func HarnessAt(tb testing.TB, server *servertest.Server, address, more string) c
 	operator := Open(tb, rawURL, locker.Config{})
 	return conformance.Harness{
 		TTL:    2 * time.Second,
-		AtOnce: 5, // each connection is a process of the server
+		AtOnce: 12, // each connection is a server process
 		Open:   Opener(rawURL),
-		Small:  Opener(rawURL + "&waiters=1"),
+		Small:  Opener(rawURL + "&max_conns=3"),
 		Expire: func(ctx context.Context, lease locker.Lease) error {
 			err := operator.Break(ctx, locker.Holding{Key: lease.Key, Token: lease.Token})
 			if errors.Is(err, locker.ErrLost) && time.Since(lease.Start) > lease.TTL {
@@ -123,16 +123,11 @@ func HarnessAt(tb testing.TB, server *servertest.Server, address, more string) c
 		},
 		Process: Process(rawURL),
 		Leftovers: func(ctx context.Context) (all, immortal []string, err error) {
-			// But for the lock that says that the sequence of tokens needs no jump, which ends with its session.
-			const left = "SELECT l.classid || '/' || l.objid || ' of ' || a.application_name FROM pg_locks l JOIN pg_stat_activity a USING (pid) " +
-				"WHERE locktype = 'advisory' AND NOT (objsubid = 1 AND mode = 'ShareLock')"
-			if all, err = query(ctx, left); err != nil {
-				return nil, nil, err
-			}
-			// A session keeps the token of the last lock that it has let go until it is asked for another, or holds none for a while.
-			immortal, err = query(ctx, left+" AND (objsubid = 1 OR EXISTS (SELECT FROM pg_locks o WHERE o.locktype = 'advisory' "+
-				"AND o.pid = l.pid AND o.objsubid = 2 AND (o.classid, o.objid) > (l.classid, l.objid)))")
-			return all, immortal, err
+			// A session keeps its ID and the jump lock, both shared, for as long as it is open.
+			all, err = query(ctx, "SELECT l.classid || '/' || l.objid || ' of ' || a.application_name "+
+				"FROM pg_locks l JOIN pg_stat_activity a USING (pid) WHERE locktype = 'advisory' "+
+				"AND (objsubid = 2 OR mode <> 'ShareLock' OR classid = x'6c6f636b'::int)")
+			return all, all, err
 		},
 	}
 }

@@ -4,6 +4,7 @@ import (
 	"errors"
 	"os"
 	"regexp"
+	"slices"
 	"strconv"
 	"strings"
 	"sync/atomic"
@@ -14,7 +15,6 @@ import (
 	"github.com/locker/locker/pgbackend"
 )
 
-// TestInspect shows what administrators see, and what PostgreSQL does not know.
 func TestInspect(t *testing.T) {
 	t.Parallel()
 	rawURL := shared(t)
@@ -28,8 +28,8 @@ func TestInspect(t *testing.T) {
 		t.Errorf("the session of a free lock: %v, %v", ok, err)
 	}
 	began := time.Now()
-	lease := acquire(t, l, lasting(request("k"), ttl))
-	wait(t.Context(), look, lasting(request("k"), ttl))
+	lease := acquire(t, l, withTTL(request("k"), ttl))
+	wait(t.Context(), look, withTTL(request("k"), ttl))
 	eventually(t, "the request waits at the server", func() bool { return waiters(t, l, "k") == 1 })
 	holding, err := look.Inspect(t.Context(), "k")
 	if err != nil {
@@ -42,19 +42,18 @@ func TestInspect(t *testing.T) {
 	if err != nil || !ok {
 		t.Fatal(ok, err)
 	}
-	if session.TTL != ttl || session.Started.Before(began.Add(-time.Minute)) || session.Started.After(time.Now().Add(time.Second)) {
+	if session.Addr == "" || session.TTL != ttl || session.Started.Before(began.Add(-time.Minute)) || session.Started.After(time.Now().Add(time.Second)) {
 		t.Errorf("its session: %+v", session)
 	}
 	if !strings.Contains(session.Label, "nightly job") {
 		t.Errorf("its session's label is %q", session.Label)
 	}
 	admin := direct(t, rawURL)
-	if got := ask(t, admin, "SELECT application_name FROM pg_stat_activity WHERE pid = $1", session.PID); len(got) != 1 || got[0] != session.Label {
+	if got := column(t, admin, "SELECT application_name FROM pg_stat_activity WHERE pid = $1", session.PID); len(got) != 1 || got[0] != session.Label {
 		t.Errorf("the process %d has the labels %q, want %q", session.PID, got, session.Label)
 	}
 }
 
-// TestInspectManyOfOneSession tells the tokens of many locks on one session apart.
 func TestInspectManyOfOneSession(t *testing.T) {
 	t.Parallel()
 	rawURL := shared(t)
@@ -71,7 +70,7 @@ func TestInspectManyOfOneSession(t *testing.T) {
 	}
 }
 
-// TestBreakStuckHolder breaks the lock of a holder that does not listen: its session is ended.
+// Break terminates the session of a holder that does not respond.
 func TestBreakStuckHolder(t *testing.T) {
 	t.Parallel()
 	rawURL := shared(t)
@@ -83,7 +82,7 @@ func TestBreakStuckHolder(t *testing.T) {
 		return p, nil
 	})
 	operator := open(t, rawURL)
-	lease, told := evictable(t, l, "k", long)
+	lease, lost := revocable(t, l, "k", long)
 	stuck.Store(true)
 	if err := operator.Break(t.Context(), locker.Holding{Key: "k", Token: lease.Token - 1}); !errors.Is(err, locker.ErrLost) {
 		t.Errorf("break of an older grant: %v, want ErrLost", err)
@@ -96,18 +95,17 @@ func TestBreakStuckHolder(t *testing.T) {
 		t.Errorf("break took %v", took)
 	}
 	release(t, operator, acquire(t, operator, try("k")))
-	select { // it hears of it all the same: the session hears what the server says
-	case <-told:
+	select {
+	case <-lost:
 	case <-time.After(time.Second):
-		t.Error("not told of the loss")
+		t.Error("the loss was not reported")
 	}
 	if err := operator.Break(t.Context(), locker.Holding{Key: "k", Token: lease.Token}); !errors.Is(err, locker.ErrLost) {
 		t.Errorf("break of a lock that is free: %v, want ErrLost", err)
 	}
 }
 
-// TestBreakWithoutRight is refused by the server, in clear words and bounded time, where the holder is another user's and does not listen.
-func TestBreakWithoutRight(t *testing.T) {
+func TestBreakWithoutPermission(t *testing.T) {
 	t.Parallel()
 	server := start(t)
 	owner := open(t, server.URL)
@@ -125,7 +123,7 @@ func TestBreakWithoutRight(t *testing.T) {
 	})
 	lease := acquire(t, holder, request("k"))
 	stuck.Store(true)
-	mustSay(t, operator.Break(t.Context(), locker.Holding{Key: "k", Token: lease.Token}), "lacks a right")
+	wantError(t, operator.Break(t.Context(), locker.Holding{Key: "k", Token: lease.Token}), "lacks a permission")
 	if _, err := owner.Acquire(t.Context(), try("k")); !errors.Is(err, locker.ErrHeld) {
 		t.Errorf("after a break that was refused: %v, want ErrHeld", err)
 	}
@@ -134,7 +132,7 @@ func TestBreakWithoutRight(t *testing.T) {
 	}
 }
 
-// TestDocument runs the SQL that docs/postgres.md shows.
+// TestDocument runs the SQL in docs/postgres.md.
 func TestDocument(t *testing.T) {
 	t.Parallel()
 	server := start(t)
@@ -150,7 +148,7 @@ func TestDocument(t *testing.T) {
 	if len(blocks) != 4 {
 		t.Fatalf("there are %d blocks of SQL, want 4", len(blocks))
 	}
-	sequence, number, holder, table := blocks[0][1], blocks[1][1], blocks[2][1], blocks[3][1]
+	sequence, table, number, holder := blocks[0][1], blocks[1][1], blocks[2][1], blocks[3][1]
 	if _, err := admin.Exec(t.Context(), sequence); err != nil {
 		t.Errorf("the sequence: %v", err)
 	}
@@ -159,11 +157,11 @@ func TestDocument(t *testing.T) {
 		t.Errorf("with the documented sequence tokens survive %v", got)
 	}
 	acquire(t, l, request("invoice/42"))
-	id := ask(t, admin, "SELECT id::text FROM ("+strings.TrimSuffix(strings.TrimSpace(number), ";")+") AS _(id)")
+	id := column(t, admin, "SELECT id::text FROM ("+strings.TrimSuffix(strings.TrimSpace(number), ";")+") AS _(id)")
 	if want := strconv.FormatInt(pgbackend.LockID(pgbackend.DefaultPrefix, "invoice/42"), 10); len(id) != 1 || id[0] != want {
-		t.Errorf("the number of a lock is %q, want %s", id, want)
+		t.Errorf("the lock ID is %q, want %s", id, want)
 	}
-	found := ask(t, admin, "SELECT application_name FROM ("+strings.TrimSuffix(strings.TrimSpace(strings.ReplaceAll(holder, "the number", id[0])), ";")+") AS _")
+	found := column(t, admin, "SELECT application_name FROM ("+strings.TrimSuffix(strings.TrimSpace(strings.ReplaceAll(holder, "LOCK_ID", id[0])), ";")+") AS _")
 	if len(found) != 1 || found[0] != "locker hold 60000ms documented" {
 		t.Errorf("the lock is held by %q", found)
 	}
@@ -178,80 +176,56 @@ func TestDocument(t *testing.T) {
 	}
 }
 
-// TestInspectAfterHandover does not count as a waiter who has just been granted the lock, although its gate is open a moment later.
-func TestInspectAfterHandover(t *testing.T) {
+func TestInspectAfterHandoff(t *testing.T) {
 	t.Parallel()
-	rawURL := shared(t)
-	first := open(t, rawURL)
-	var slow atomic.Bool
-	second := tap(t, rawURL, func(c *tapped, p []byte) ([]byte, error) {
-		if c.role == "wait" && slow.Load() {
-			time.Sleep(10 * time.Millisecond) // the link's own time
-		}
-		return p, nil
-	})
-	lease := acquire(t, first, request("k"))
-	waiting := waitAtServer(t, second, modest("k"))
-	slow.Store(true)
-	release(t, first, lease)
-	lease = granted(t, waiting)
-	if holding, err := first.Inspect(t.Context(), "k"); err != nil || holding.Waiters != 0 || holding.Token != lease.Token {
-		t.Errorf("after a handover: %+v, %v; want token %d and no waiters", holding, err, lease.Token)
+	holder, waiter := open(t, shared(t)), open(t, shared(t))
+	lease := handoff(t, holder, waiter, "k")
+	if holding, err := holder.Inspect(t.Context(), "k"); err != nil || holding.Waiters != 0 || holding.Token != lease.Token {
+		t.Errorf("got %+v, %v; want token %d and no waiters", holding, err, lease.Token)
 	}
 }
 
-// TestMarkIsLeft has two keys whose marks begin alike. That of a released one hides the other's token until the next heartbeat at most.
-func TestMarkIsLeft(t *testing.T) {
+// A token marker has 40 bits, which the sequence passes through in 13 days.
+func TestInspectOldLock(t *testing.T) {
 	t.Parallel()
-	l := open(t, shared(t))
-	lease := acquire(t, l, request("413"))
-	release(t, l, acquire(t, l, request("2965")))
-	if _, err := l.Extend(t.Context(), lease); err != nil {
-		t.Fatal(err)
-	}
-	if holding, err := l.Inspect(t.Context(), lease.Key); err != nil || holding.Token != lease.Token {
+	server := start(t)
+	l := open(t, server.URL)
+	lease := acquire(t, l, request("k"))
+	column(t, direct(t, server.URL), "SELECT setval('locker_tokens', $1)::text", lease.Token+1<<42)
+	if holding, err := l.Inspect(t.Context(), "k"); err != nil || holding.Token != lease.Token {
 		t.Errorf("got %+v, %v; want token %d", holding, err, lease.Token)
 	}
 }
 
-// TestInspectWithoutToken: a session that is stuck before it shows its token can be found all the same, and its lock is not called free because it was
-// at the first look. The session is played here.
+// A holder that is stuck before it shows its token is not reported as free.
 func TestInspectWithoutToken(t *testing.T) {
 	t.Parallel()
-	rawURL := shared(t)
-	stuck := direct(t, rawURL)
-	ask(t, stuck, "SET application_name = 'locker hold 1000ms stuck'")
-	ask(t, stuck, "SELECT pg_advisory_lock($1)::text", lockAt(t, gateBytes))
-	var looks atomic.Int64
-	operator := tap(t, rawURL, func(_ *tapped, p []byte) (_ []byte, err error) {
-		if strings.Contains(string(p), "FROM pg_locks") && looks.Add(1) == 2 {
-			_, err = stuck.Exec(t.Context(), "SELECT pg_advisory_lock($1)", lockAt(t, 0))
-		}
-		return p, err
-	})
+	operator, stuck := open(t, shared(t)), direct(t, shared(t))
+	exec(t, stuck, "SET application_name = 'locker hold 1000ms stuck'")
+	column(t, stuck, "SELECT pg_advisory_lock($1)::text", pgbackend.LockID(t.Name()+":", "k"))
 	_, err := operator.Inspect(t.Context(), "k")
-	mustSay(t, err, "handed over")
+	wantError(t, err, "handed over")
 	if s, ok, err := operator.InspectSession(t.Context(), "k"); err != nil || !ok || s.PID != int(stuck.PgConn().PID()) {
-		t.Errorf("got %+v, %t, %v; want the session that is stuck", s, ok, err)
+		t.Errorf("got %+v, %t, %v; want the stuck session", s, ok, err)
 	}
 }
 
-// TestInspectBusyLock sees a holder once, while somebody is on the way through the gate, and then nothing but handovers. The server's tables are
-// made to look so.
-func TestInspectBusyLock(t *testing.T) {
+func TestReview(t *testing.T) {
 	t.Parallel()
-	rawURL := shared(t)
-	lease := acquire(t, open(t, rawURL), request("k"))
-	ask(t, direct(t, rawURL), "SELECT pg_advisory_lock($1)::text", lockAt(t, gateBytes))
-	const label = "coalesce(a.application_name, '')"
-	var seen atomic.Bool
-	operator := tap(t, rawURL, func(_ *tapped, p []byte) ([]byte, error) {
-		if strings.Contains(string(p), label) && seen.Swap(true) {
-			return rewritten(p, label, "'locker wait '"), nil
-		}
-		return p, nil
-	})
-	if holding, err := operator.Inspect(t.Context(), "k"); err != nil || holding.Token != lease.Token {
-		t.Errorf("got %+v, %v; want token %d", holding, err, lease.Token)
+	l := open(t, shared(t))
+	for _, topic := range []string{"tokens", "pooler", "permissions", "capacity", "replicas"} {
+		wantFinding(t, l, topic, locker.SeverityOK)
 	}
+	wantFinding(t, open(t, shared(t)+"&max_locks=10000000"), "capacity", locker.SeverityWarning)
+}
+
+// wantFinding checks the severity of a topic and returns its message.
+func wantFinding(t *testing.T, l locker.Reviewer, topic string, want locker.Severity) string {
+	t.Helper()
+	findings, err := l.Review(t.Context())
+	i := slices.IndexFunc(findings, func(f locker.Finding) bool { return f.Topic == topic })
+	if err != nil || i < 0 || findings[i].Severity != want {
+		t.Fatalf("Review = %v, %v; want %s: %v", findings, err, topic, want)
+	}
+	return findings[i].Message
 }

@@ -1,0 +1,189 @@
+package pgbackend
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"regexp"
+	"time"
+
+	"github.com/locker/locker"
+	"github.com/locker/locker/pgbackend/internal/pool"
+	"github.com/locker/locker/pgbackend/internal/query"
+	"github.com/locker/locker/pgbackend/internal/wire"
+)
+
+// breakGrace is how long a holder has to give up a lock before its session is terminated.
+const breakGrace = 500 * time.Millisecond
+
+var (
+	errHandoff   = errors.New("the lock is being handed over: try again")
+	errAmbiguous = errors.New("two locks on the session have matching token markers: try again when one is released")
+
+	// sessionLabel matches the application_name of this package's sessions.
+	sessionLabel = regexp.MustCompile(`^locker (hold|wait|idle) (\d+ms) `)
+)
+
+// Session describes the server session that holds a lock. It may hold other locks too.
+type Session struct {
+	PID     int           // the server process, as in pg_stat_activity
+	Label   string        // its application_name
+	Started time.Time     // when it was opened, by the server's clock
+	TTL     time.Duration // its idle timeout, which covers the longest TTL among its locks
+	Addr    string        // the client's IP address, if the server shows it
+}
+
+// Inspect implements [locker.Inspector]. PostgreSQL records only which session holds a lock (see
+// [Backend.InspectSession]), so Holder, ID and Since are empty. Remaining requires the holder's
+// role or pg_read_all_stats. Inspect fails if it finds the lock in mid-handoff for 0.1 s.
+func (b *Backend) Inspect(ctx context.Context, key string) (holding locker.Holding, err error) {
+	err = b.call(ctx, "inspect", key, func(ctx context.Context) error {
+		v, err := b.inspect(ctx, key)
+		if err != nil {
+			return err
+		}
+		if v.held && v.holding.Token == 0 {
+			return fmt.Errorf("server process %d holds the lock without a token, as LockTx does: %w",
+				v.session.PID, errors.ErrUnsupported)
+		}
+		holding = v.holding
+		return nil
+	})
+	return holding, err
+}
+
+// InspectSession returns the session that holds a key, or false if the key is free.
+func (b *Backend) InspectSession(ctx context.Context, key string) (Session, bool, error) {
+	var v view
+	err := b.call(ctx, "inspect", key, func(ctx context.Context) (err error) {
+		if v, err = b.inspect(ctx, key); v.held {
+			return nil // the session is known even if the token is not
+		}
+		return err
+	})
+	return v.session, v.held, err
+}
+
+// view is what the server's lock table shows of a key.
+type view struct {
+	held    bool
+	holding locker.Holding
+	session Session
+}
+
+// inspect reads the lock table, repeatedly if it catches the key between two holders.
+func (b *Backend) inspect(ctx context.Context, key string) (view, error) {
+	const tries = 15 // in about 0.1 s
+	sql := query.Inspect(query.KeyOf(b.opts.Prefix, key), b.tokens.Sequence)
+	for try := 1; ; try++ {
+		rows, err := b.pool.Query(ctx, sql)
+		if err != nil {
+			return view{}, err
+		}
+		v, err := parseView(key, rows)
+		if try == tries || err == nil && (v.held || v.holding.Waiters == 0) {
+			return v, err
+		}
+		if err := awaitFor(ctx, nil, time.Duration(try)*time.Millisecond); err != nil {
+			return view{}, err
+		}
+	}
+}
+
+// lockRow is a row of [query.Inspect].
+type lockRow struct {
+	kind, label, addr              string
+	id, pid, started, idle, newest int64
+}
+
+func parseView(key string, rows []wire.Row) (view, error) {
+	v := view{holding: locker.Holding{Key: key}}
+	var holder lockRow
+	markers, epochs := map[int64][]int64{}, map[int64][]int64{} // by process
+	for _, row := range rows {
+		l := lockRow{idle: -1}
+		if err := row.Scan(&l.kind, &l.id, &l.pid, &l.label, &l.addr, &l.started, &l.idle, &l.newest); err != nil {
+			return view{}, err
+		}
+		switch l.kind {
+		case query.KindHolder:
+			v.held, holder = true, l
+		case query.KindWaiter:
+			v.holding.Waiters++
+		case query.KindMarker:
+			markers[l.pid] = append(markers[l.pid], l.id)
+		case query.KindEpoch:
+			epochs[l.pid] = append(epochs[l.pid], l.id)
+		}
+	}
+	if !v.held {
+		return v, nil
+	}
+	v.session = holder.session()
+	if v.session.TTL > 0 && holder.idle >= 0 {
+		v.holding.Remaining = max(v.session.TTL-time.Duration(holder.idle)*time.Microsecond, time.Millisecond)
+	}
+	switch own := markers[holder.pid]; {
+	case len(own) > 1:
+		return v, errAmbiguous
+	case len(own) == 1:
+		v.holding.Token = query.Token(own[0], epochs[holder.pid], holder.newest)
+	case sessionLabel.MatchString(holder.label):
+		return v, errHandoff
+	}
+	return v, nil
+}
+
+func (l lockRow) session() Session {
+	s := Session{PID: int(l.pid), Label: l.label, Addr: l.addr}
+	if l.started > 0 {
+		s.Started = time.UnixMicro(l.started)
+	}
+	if m := sessionLabel.FindStringSubmatch(l.label); m != nil && m[1] == "hold" {
+		s.TTL, _ = time.ParseDuration(m[2]) // zero means unknown
+	}
+	return s
+}
+
+// Break implements [locker.Breaker]. It asks the holder to give up the lock. After half a second
+// it terminates the holder's session, which frees all of that session's locks and requires the
+// holder's role or pg_signal_backend.
+func (b *Backend) Break(ctx context.Context, held locker.Holding) error {
+	return b.call(ctx, "break", held.Key, func(ctx context.Context) error {
+		v, err := b.inspect(ctx, held.Key)
+		if err != nil {
+			return err
+		}
+		if held.Token == 0 || v.holding.Token != held.Token {
+			return locker.ErrLost
+		}
+		key, began := query.KeyOf(b.opts.Prefix, held.Key), time.Now()
+		for pause := time.Millisecond; v.holding.Token == held.Token; pause = min(2*pause, breakGrace/10) {
+			sql := query.Break(key, held.Token)
+			if time.Since(began) > breakGrace {
+				sql = query.TerminateHolder(key, v.session.PID)
+			}
+			if _, err := b.pool.Query(ctx, sql); err != nil {
+				return err
+			}
+			if err := awaitFor(ctx, nil, pause); err != nil {
+				return err
+			}
+			if v, err = b.inspect(ctx, held.Key); err != nil && !errors.Is(err, errHandoff) {
+				return err
+			}
+		}
+		return nil
+	})
+}
+
+// breakRequested gives up the lock that a notification from Break names.
+func (b *Backend) breakRequested(s *pool.Session, payload string) {
+	if lock, token, ok := query.ParseBreak(payload); ok {
+		b.gate.Go(func(context.Context) {
+			b.revoke(locker.ReasonTaken, func(g *grant) bool {
+				return g.slot.Session == s && g.request.key.Lock == lock && g.token == token
+			})
+		})
+	}
+}

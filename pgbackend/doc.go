@@ -1,0 +1,35 @@
+// Package pgbackend implements locks on PostgreSQL 14 or later.
+//
+// A lock is a session advisory lock, and its TTL is the session's idle_session_timeout. The server
+// therefore frees the locks of a client that is dead, frozen or partitioned. A session that ends
+// for another reason, such as a broken connection, a restart or a failover, frees its locks at
+// once. Until the holder notices, only the fencing token protects its writes: see [Guard].
+//
+// The backend opens a few connections of its own and shares them among all locks. It works behind
+// a pooler in session mode and refuses other modes. [LockTx] also works in transaction mode.
+//
+// # URLs
+//
+// Importing the package registers the schemes postgres and postgresql with [locker.Open]:
+//
+//	postgres://user:password@host:5432/database?sslmode=verify-full
+//	postgres://host1,host2:5433/database?prefix=app:
+//	postgres:///database?host=/run/postgresql
+//
+// The parameters prefix, sequence, ddl, waiters, max_conns and max_locks set the [Options].
+// pgx handles the other parameters and the PG environment variables. Programs that already use pgx
+// can call [New] or [NewFromPool] instead.
+//
+// # Tokens
+//
+// Tokens come from a sequence, which the backend creates if it may. Otherwise an administrator
+// should run:
+//
+//	CREATE SEQUENCE public.locker_tokens INCREMENT 16 MAXVALUE 9007199254740991;
+//	GRANT USAGE, SELECT, UPDATE ON SEQUENCE public.locker_tokens TO app;
+//
+// Without the sequence, tokens are transaction IDs. Each then costs a disk flush, and they go
+// backwards after a dump and restore.
+//
+// See https://github.com/locker/locker/blob/main/docs/postgres.md for limits and formats.
+package pgbackend

@@ -1,0 +1,68 @@
+package pgbackend
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"time"
+
+	"github.com/locker/locker"
+	"github.com/locker/locker/internal/clock"
+	"github.com/locker/locker/pgbackend/internal/pool"
+	"github.com/locker/locker/pgbackend/internal/wire"
+)
+
+// Extend implements [locker.Locker].
+func (b *Backend) Extend(ctx context.Context, lease locker.Lease) (locker.Lease, error) {
+	err := b.call(ctx, "extend", lease.Key, func(ctx context.Context) error {
+		g, err := b.grantOf(lease)
+		if err != nil {
+			return err
+		}
+		extended, err := b.extend(ctx, g)
+		if err == nil {
+			lease = extended
+		}
+		return err
+	})
+	return lease, err
+}
+
+func (b *Backend) extend(ctx context.Context, g *grant) (locker.Lease, error) {
+	if lease, valid := b.renew(g, clock.Reading{}); valid {
+		sent, err := heartbeat(ctx, g.slot, lease.Start)
+		if err == nil {
+			if lease, valid = b.renew(g, sent); valid {
+				return lease, nil
+			}
+		} else if !errors.Is(err, wire.ErrEnded) {
+			return locker.Lease{}, err
+		}
+	}
+	// The lease is over, but ErrLost also promises that the server has freed the key.
+	if err := await(ctx, g.ended); err != nil {
+		return locker.Lease{}, cmp.Or(g.slot.Err(), err)
+	}
+	return locker.Lease{}, locker.ErrLost
+}
+
+// renew reports whether a lease is valid. If so, it moves the start forward to sent.
+func (b *Backend) renew(g *grant, sent clock.Reading) (_ locker.Lease, valid bool) {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	if b.expireIfDue(g); g.state != stateHeld || g.lost {
+		return locker.Lease{}, false
+	}
+	if sent.Mono.After(g.start.Mono) {
+		g.start = sent
+	}
+	return g.lease(), true
+}
+
+// heartbeat restarts the session's idle timeout with a statement sent after the given time.
+func heartbeat(ctx context.Context, slot *pool.Slot, after time.Time) (sent clock.Reading, err error) {
+	reply, sent := slot.Heartbeat(after)
+	err = reply.Scan(ctx, new(bool))
+	abortIfForeign(slot, err)
+	return sent, err
+}

@@ -1,0 +1,52 @@
+package pgbackend
+
+import (
+	"context"
+	"database/sql"
+	"fmt"
+
+	"github.com/jackc/pgx/v5"
+
+	"github.com/locker/locker"
+	"github.com/locker/locker/internal/backend"
+	"github.com/locker/locker/pgbackend/internal/query"
+	"github.com/locker/locker/pgbackend/internal/wire"
+)
+
+// GuardTable creates the table in which [Guard] keeps the highest token of each key. Run it in the
+// database that the locks protect.
+const GuardTable = `CREATE TABLE IF NOT EXISTS locker_guards (
+	key   text PRIMARY KEY,
+	token bigint NOT NULL
+)`
+
+// Guard makes the database reject a writer that has lost its lock. Call it in the transaction that
+// writes, with the lock's token. If a higher token is recorded for the key, Guard returns
+// [locker.ErrStaleToken] and the caller must roll back. It needs the table [GuardTable].
+//
+// Other writers with the same key wait until the transaction ends. Set
+// idle_in_transaction_session_timeout to about the TTL so that a frozen writer cannot block them.
+func Guard(ctx context.Context, tx pgx.Tx, key string, token uint64) error {
+	return guard(ctx, pgxExec(tx), key, token)
+}
+
+// GuardSQL is [Guard] for database/sql.
+func GuardSQL(ctx context.Context, tx *sql.Tx, key string, token uint64) error {
+	return guard(ctx, sqlExec(tx), key, token)
+}
+
+func guard(ctx context.Context, exec execFunc, key string, token uint64) error {
+	if token == 0 || token > 1<<53 {
+		return wrap("guard", key, fmt.Errorf("invalid token %d", token))
+	}
+	rows, err := exec(ctx, query.Guard, key, int64(token))
+	switch {
+	case wire.Code(err) == wire.LockNotAvailable:
+		return backend.Wrap(name, "guard", key, fmt.Errorf("another transaction is writing under this key: %w", err))
+	case wire.Code(err) == wire.UndefinedTable:
+		err = fmt.Errorf("table locker_guards does not exist: create it with GuardTable: %w", err)
+	case err == nil && rows == 0:
+		return fmt.Errorf("%w: %q was written with a greater token than %d", locker.ErrStaleToken, key, token)
+	}
+	return wrap("guard", key, err)
+}

@@ -1,0 +1,272 @@
+// Package pool shares a bounded number of sessions among locks and waiters.
+//
+// A session is idle, is shared by locks with similar TTLs, or belongs to one waiter. One more
+// session, the control session, holds nothing and serves to inspect, cancel and terminate.
+package pool
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"math"
+	"strings"
+	"sync"
+	"time"
+
+	"github.com/jackc/pgx/v5/pgconn"
+
+	"github.com/locker/locker"
+	"github.com/locker/locker/internal/backend"
+	"github.com/locker/locker/internal/clock"
+	"github.com/locker/locker/pgbackend/internal/query"
+	"github.com/locker/locker/pgbackend/internal/session"
+	"github.com/locker/locker/pgbackend/internal/token"
+	"github.com/locker/locker/pgbackend/internal/wire"
+)
+
+const (
+	// maxSpread is the ratio of longest to shortest TTL up to which locks share a session freely.
+	maxSpread = 1.25
+	// crowded is the number of locks at which another session is preferred. The server scans all
+	// of a session's locks at the end of every transaction.
+	crowded = 5000
+	// refusedFor is how long crowded sessions are filled further after a connection has failed.
+	refusedFor = 10 * time.Second
+)
+
+// Config configures a Pool.
+type Config struct {
+	Dialer  *session.Dialer
+	Tokens  *token.Source
+	Holders int    // the maximum number of sessions that hold locks
+	Waiters int    // the maximum number of sessions that wait
+	Name    string // names the process in application_name
+	Logger  *slog.Logger
+
+	// Ended is called when a session's connection has ended.
+	Ended func(*Session)
+	// Notified is called for each notification, and must not block.
+	Notified func(s *Session, payload string)
+}
+
+// Pool is a set of sessions. It is safe for concurrent use.
+type Pool struct {
+	cfg      Config
+	gate     *backend.Gate
+	clock    clock.Clock
+	waiters  chan struct{} // a semaphore of size cfg.Waiters
+	warnOnce sync.Once
+
+	mu       sync.Mutex // also guards Session and Slot
+	sessions []*Session
+	control  *Session
+	queued   int       // the number of callers blocked on waiters
+	refused  time.Time // when a connection last failed
+}
+
+// New returns an empty Pool.
+func New(cfg Config) *Pool {
+	return &Pool{
+		cfg: cfg, gate: backend.NewGate(), clock: clock.System(),
+		waiters: make(chan struct{}, cfg.Waiters),
+	}
+}
+
+// Close ends all sessions and waits for the Pool's goroutines.
+func (p *Pool) Close() {
+	p.gate.Close()
+	p.gate.Wait()
+	p.cfg.Dialer.Wait()
+}
+
+// Need describes the lock that a slot is for.
+type Need struct {
+	TTL      time.Duration
+	NoExtend bool
+}
+
+// Reserve returns a slot on a shared session. It picks prefer, which may be nil, if that fits.
+func (p *Pool) Reserve(ctx context.Context, need Need, prefer *Session) (*Slot, error) {
+	p.mu.Lock()
+	slot := p.pick(need, prefer).add(need)
+	p.mu.Unlock()
+	err := slot.await(ctx)
+	if err == nil || ctx.Err() != nil {
+		return slot, err
+	}
+	p.mu.Lock()
+	p.refused = time.Now()
+	s, cost := p.closest(need)
+	if cost > maxSpread || s == slot.Session {
+		p.mu.Unlock()
+		return nil, err
+	}
+	slot = s.add(need)
+	p.mu.Unlock()
+	return slot, slot.await(ctx)
+}
+
+// pick chooses the session for a lock. It requires p.mu.
+func (p *Pool) pick(need Need, prefer *Session) *Session {
+	if prefer != nil && prefer.shared() && prefer.cost(need) <= maxSpread {
+		return prefer
+	}
+	s, cost := p.closest(need)
+	switch {
+	case cost <= maxSpread:
+		return s
+	case s == nil || p.holders() < p.cfg.Holders:
+		return p.vacant("hold")
+	}
+	if s.spread(need.TTL) > 2 {
+		p.warnOnce.Do(func() {
+			p.gate.Go(func(ctx context.Context) {
+				p.cfg.Logger.WarnContext(ctx, "locks with very different TTLs share a PostgreSQL session, "+
+					"and all expire with the longest TTL if this process hangs: raise max_conns")
+			})
+		})
+	}
+	return s
+}
+
+// closest returns the shared session with the lowest cost, if any. It requires p.mu.
+func (p *Pool) closest(need Need) (best *Session, cost float64) {
+	cost = math.Inf(1)
+	for _, s := range p.sessions {
+		if !s.shared() {
+			continue
+		}
+		if c := s.cost(need); c < cost {
+			best, cost = s, c
+		}
+	}
+	return best, cost
+}
+
+// holders counts the sessions that hold locks or may be promoted to. It requires p.mu.
+func (p *Pool) holders() (n int) {
+	for _, s := range p.sessions {
+		if s.shared() || s.waiter != nil && s.waiter.Promotable {
+			n++
+		}
+	}
+	return n
+}
+
+// vacant returns an idle session or opens one. Its callers limit the holders and the waiters,
+// which bounds the total. It requires p.mu.
+func (p *Pool) vacant(role string) *Session {
+	for _, s := range p.sessions {
+		if s.slots == 0 && s.alive() {
+			return s
+		}
+	}
+	s := p.open(role)
+	p.sessions = append(p.sessions, s)
+	return s
+}
+
+// ReserveWaiter returns a slot that has a session to itself, and the number of callers that are
+// still queued for one. Callers are served in order.
+func (p *Pool) ReserveWaiter(ctx context.Context, need Need) (_ *Slot, queued int, err error) {
+	p.mu.Lock()
+	p.queued++
+	p.mu.Unlock()
+	select {
+	case p.waiters <- struct{}{}:
+	case <-ctx.Done():
+		err = ctx.Err()
+	}
+	p.mu.Lock()
+	p.queued--
+	if err != nil {
+		p.mu.Unlock()
+		return nil, 0, err
+	}
+	// Promoted waiters may take about half of the holder sessions. The rest are for other TTLs.
+	promotable := p.cfg.Holders > 1 && 2*p.holders() < p.cfg.Holders
+	slot := p.vacant("wait").add(need)
+	slot.Promotable, slot.waiter = promotable, slot
+	queued = p.queued
+	p.mu.Unlock()
+	return slot, queued, slot.await(ctx)
+}
+
+// Control returns the control session, and opens it if necessary.
+func (p *Pool) Control(ctx context.Context) (*session.Session, error) {
+	p.mu.Lock()
+	if p.control == nil || !p.control.alive() {
+		p.control = p.open("control")
+	}
+	s := p.control
+	s.lastUsed = time.Now()
+	p.mu.Unlock()
+	if err := s.dialed.wait(ctx); err != nil {
+		return nil, err
+	}
+	return s.Session, nil
+}
+
+// Query runs an idempotent statement on the control session. It tries a second session if the
+// first turns out to have ended.
+func (p *Pool) Query(ctx context.Context, sql string) (rows []wire.Row, err error) {
+	for range 2 {
+		var s *session.Session
+		if s, err = p.Control(ctx); err != nil {
+			break
+		}
+		if rows, err = s.Send(sql).Rows(ctx); !errors.Is(err, wire.ErrEnded) {
+			break
+		}
+	}
+	return rows, err
+}
+
+// timeout pairs an idle timeout with its label, from which Inspect reads the role and the TTL.
+func (p *Pool) timeout(role string, idle time.Duration) query.Timeout {
+	const maxLabel = 63
+	label := fmt.Sprintf("locker %s %dms %s", role, idle.Milliseconds(), p.cfg.Name)
+	return query.Timeout{Idle: idle, Label: label[:min(len(label), maxLabel)]}
+}
+
+// task is background work that several callers wait for.
+type task struct {
+	done chan struct{}
+	err  error
+}
+
+func (p *Pool) start(work func(context.Context) error) *task {
+	t := &task{done: make(chan struct{})}
+	finish := func(err error) {
+		t.err = err
+		close(t.done)
+	}
+	if !p.gate.Go(func(ctx context.Context) { finish(work(ctx)) }) {
+		finish(locker.ErrClosed)
+	}
+	return t
+}
+
+func (t *task) wait(ctx context.Context) error {
+	select {
+	case <-t.done:
+		return t.err
+	case <-ctx.Done():
+		return ctx.Err()
+	}
+}
+
+// DialError is a failure to open a session, as opposed to the failure of an open one.
+type DialError struct{ Err error }
+
+// Error puts a connection failure on one line, without the user and database.
+func (e DialError) Error() string {
+	if connect, ok := errors.AsType[*pgconn.ConnectError](e.Err); ok {
+		return "cannot connect: " + strings.Join(strings.Fields(connect.Unwrap().Error()), " ")
+	}
+	return e.Err.Error()
+}
+
+// Unwrap returns Err.
+func (e DialError) Unwrap() error { return e.Err }

@@ -1,0 +1,122 @@
+package pool
+
+import (
+	"context"
+	"time"
+
+	"github.com/locker/locker/internal/clock"
+	"github.com/locker/locker/pgbackend/internal/query"
+	"github.com/locker/locker/pgbackend/internal/wire"
+)
+
+// waiterTimeout is the idle timeout of a waiter that has not been granted its lock.
+const waiterTimeout = time.Second
+
+// Slot is one lock's share of a session. From the grant until Free, the session's idle timeout is
+// at least the slot's TTL.
+type Slot struct {
+	*Session
+	// Promotable reports that a waiter may keep its lock on this session.
+	Promotable bool
+	// Sequence is the OID of the session's token sequence, or 0 for transaction IDs.
+	Sequence int64
+
+	need  Need
+	ready *task
+}
+
+// await waits until the session can issue tokens. It frees the slot on failure.
+func (s *Slot) await(ctx context.Context) error {
+	if err := s.ready.wait(ctx); err != nil {
+		s.Free()
+		return err
+	}
+	s.pool.mu.Lock()
+	defer s.pool.mu.Unlock()
+	s.Sequence = s.sequence
+	return nil
+}
+
+// SendAcquire sends prefix followed by an attempt to take a key.
+func (s *Slot) SendAcquire(prefix string, attempt query.Attempt) *wire.Reply {
+	// Choosing the timeout and sending are one step, so the timeout covers every earlier grant.
+	s.pool.mu.Lock()
+	defer s.pool.mu.Unlock()
+	var longest time.Duration
+	for need := range s.needs {
+		longest = max(longest, need.TTL)
+	}
+	s.shortest = min(s.shortest, longest)
+	attempt.Timeout, attempt.Sequence = s.pool.timeout("hold", longest), s.Sequence
+	return s.Send(prefix + s.SQL.Acquire(attempt))
+}
+
+// WaitPrefix returns the SQL with which a slot from ReserveWaiter waits for a key.
+func (s *Slot) WaitPrefix(key query.Key, limit time.Duration) string {
+	s.pool.mu.Lock()
+	defer s.pool.mu.Unlock()
+	s.shortest = min(s.shortest, waiterTimeout)
+	return s.SQL.Wait(key, limit, s.pool.timeout("wait", waiterTimeout))
+}
+
+// Heartbeat restarts the idle timeout, and returns the reply and a moment before the send.
+// Locks share a heartbeat if it is very recent and was sent after the given time.
+func (s *Slot) Heartbeat(after time.Time) (*wire.Reply, clock.Reading) {
+	s.pool.mu.Lock()
+	defer s.pool.mu.Unlock()
+	now, last := s.pool.clock.Now(), s.pingSent
+	recent := now.Mono.Sub(last.Mono) < min(s.need.TTL/100, 100*time.Millisecond)
+	if !recent || !last.Mono.After(after) || now.Parted(last) {
+		s.ping, s.pingSent = s.Send(s.SQL.Ping()), now
+	}
+	return s.ping, s.pingSent
+}
+
+// RefreshTokens makes the session prepare its token source again before the next slot uses it.
+func (s *Slot) RefreshTokens() {
+	s.pool.mu.Lock()
+	defer s.pool.mu.Unlock()
+	if s.prepared == s.ready {
+		s.prepared = nil
+	}
+}
+
+// Pin records a valid lease, which keeps even a silent session open. A waiter's session becomes
+// a shared one.
+func (s *Slot) Pin() {
+	s.pool.mu.Lock()
+	defer s.pool.mu.Unlock()
+	s.held++
+	s.stopWaiting()
+}
+
+// Unpin records that the lease has ended.
+func (s *Slot) Unpin() {
+	s.pool.mu.Lock()
+	defer s.pool.mu.Unlock()
+	s.held--
+}
+
+// Free returns the slot. The session must hold nothing for it, or be gone.
+func (s *Slot) Free() {
+	s.pool.mu.Lock()
+	defer s.pool.mu.Unlock()
+	if s.needs[s.need]--; s.needs[s.need] == 0 {
+		delete(s.needs, s.need)
+	}
+	s.stopWaiting()
+	if s.slots--; s.slots == 0 {
+		s.lastUsed = time.Now()
+		if s.shortest/3 < checkInterval {
+			s.check.Reset(s.shortest / 3)
+		}
+	}
+}
+
+// stopWaiting lets the next waiter have a session. It requires pool.mu.
+func (s *Session) stopWaiting() {
+	if s.waiter != nil {
+		s.waiter = nil
+		<-s.pool.waiters
+	}
+}

@@ -1,0 +1,67 @@
+// Package query holds the backend's SQL and the advisory lock IDs that it uses. It does no I/O.
+package query
+
+import (
+	"crypto/sha256"
+	"encoding/binary"
+	"fmt"
+	"strings"
+)
+
+// Key is the set of advisory lock IDs for one key. They are shared with other versions of this
+// module and must not change.
+type Key struct {
+	// Lock is held by the key's holder.
+	Lock int64
+	// Queue is held by the first waiter. Other waiters queue for it, and new requests yield to it.
+	Queue int64
+	// Reserved is held, together with Queue, by a waiter of an earlier version that has its token
+	// already. Granting the key to anyone else meanwhile would put tokens out of order.
+	Reserved int64
+	// Marker is the first 24 bits of the token marker: a shared lock on a pair of int4 whose other
+	// 40 bits are the low bits of the holder's token.
+	Marker int32
+}
+
+// KeyOf derives the lock IDs from a hash of prefix and key.
+func KeyOf(prefix, key string) Key {
+	sum := sha256.Sum256([]byte(prefix + "\x00" + key))
+	return Key{
+		Lock:     int64(binary.BigEndian.Uint64(sum[0:])),
+		Queue:    int64(binary.BigEndian.Uint64(sum[8:])),
+		Marker:   int32(binary.BigEndian.Uint32(sum[16:])) &^ 0xff,
+		Reserved: int64(binary.BigEndian.Uint64(sum[20:])),
+	}
+}
+
+// epochClass is the upper half of an epoch marker: a shared lock whose lower half is the upper
+// half of a token. It supplies the bits that the token marker has no room for.
+const epochClass = 0x6c6f636b // "lock"
+
+// markers returns the lock function arguments for the two markers of a token.
+func markers(keyMarker, token string) (tokenMarker, epochMarker string) {
+	return fmt.Sprintf("%s | (%[2]s >> 32 & 255)::int4, ((%[2]s << 32) >> 32)::int4", keyMarker, token),
+		fmt.Sprintf("%d | (%s >> 32)", int64(epochClass)<<32, token)
+}
+
+// Token rebuilds a token from its marker and the epoch markers of the same session. Earlier
+// versions take no epoch marker. For them it returns the highest match that is at most newest.
+func Token(marker int64, epochs []int64, newest int64) uint64 {
+	const span = 1 << 40
+	low := marker & (span - 1)
+	for _, epoch := range epochs {
+		if epoch&0xff == low>>32 {
+			return uint64(epoch<<32 | low)
+		}
+	}
+	token := newest&^(span-1) | low
+	if token > newest && token >= span {
+		token -= span
+	}
+	return uint64(token)
+}
+
+// literal quotes s, whatever the value of standard_conforming_strings.
+func literal(s string) string {
+	return "E'" + strings.ReplaceAll(strings.ReplaceAll(s, `\`, `\\`), "'", "''") + "'"
+}

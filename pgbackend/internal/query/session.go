@@ -1,0 +1,117 @@
+package query
+
+import (
+	"fmt"
+	"strings"
+	"time"
+)
+
+// noTimeouts lifts the role's timeouts for one transaction, on a session that is not ours yet.
+const noTimeouts = "SET LOCAL statement_timeout = 0; SET LOCAL lock_timeout = 0; "
+
+// Describe returns the process ID, the server version, whether the server is a standby, and the
+// size of its lock table.
+const Describe = noTimeouts + `SELECT pg_backend_pid(), current_setting('server_version_num'), pg_is_in_recovery(),
+	current_setting('max_locks_per_transaction')::int8 *
+	(current_setting('max_connections')::int8 + current_setting('max_prepared_transactions')::int8)`
+
+// The statements of the pooler probe. Each returns the process ID.
+const (
+	PID           = "SELECT pg_backend_pid()"
+	ProbeListen   = "LISTEN locker_probe; " + PID
+	ProbeUnlisten = "UNLISTEN locker_probe; " + PID
+	ProbeBegin    = "BEGIN; " + PID
+	ProbeCommit   = "COMMIT; " + PID
+)
+
+// ProbeNotify notifies the sessions that ran ProbeListen.
+func ProbeNotify(payload string) string {
+	return "SELECT pg_notify('locker_probe', " + literal(payload) + ")"
+}
+
+// Session is the random ID of a server session that this process has claimed. The ID is part of
+// the name of each prepared statement, and every message that changes session state starts with
+// such a statement. A message that a pooler routes to another session fails without any effect.
+type Session int64
+
+// Timeout is a session's idle timeout and the application_name that shows it.
+type Timeout struct {
+	Idle  time.Duration
+	Label string
+}
+
+func (t Timeout) args() string {
+	return fmt.Sprintf("'%d', %s", t.Idle.Milliseconds(), literal(t.Label))
+}
+
+// setTimeout applies a Timeout passed as $1 and $2. tcp_user_timeout covers a server process that
+// is blocked writing to a partitioned client, and so never becomes idle.
+const setTimeout = `set_config('idle_session_timeout', $1, false) || set_config('tcp_user_timeout', $1, false) ||
+	set_config('application_name', $2, false)`
+
+// Claim takes over the session of process pid and returns its new idle timeout in milliseconds.
+// It removes the prepared statements of any previous owner, so a session has one owner at a time.
+//
+// It fails with a division by zero, having changed nothing, if it runs in another process or if a
+// previous owner still holds a lock there. Plain SQL has no better way to raise an error.
+func (s Session) Claim(pid, version int64, sequence Sequence, t Timeout) string {
+	statements := []string{
+		noTimeouts + fmt.Sprintf(`SELECT 1 / CASE
+			WHEN pg_backend_pid() <> %d THEN 0
+			WHEN current_setting('locker.claimed', true) IS DISTINCT FROM 'on' THEN 1
+			WHEN EXISTS (SELECT FROM pg_locks WHERE pid = pg_backend_pid()
+				AND locktype = 'advisory' AND mode = 'ExclusiveLock') THEN 0
+			ELSE 1 END`, pid),
+		"DEALLOCATE ALL",
+		"SELECT pg_advisory_unlock_all()",
+		fmt.Sprintf("SELECT pg_advisory_lock_shared(%d)", s), // see Find
+		"SET locker.claimed = on",
+		"SET statement_timeout = 0",
+		"SET lock_timeout = 0",
+		"SET default_transaction_isolation = 'read committed'",
+		"SET plan_cache_mode = force_generic_plan",
+		"LISTEN " + breakChannel,
+		s.prepare("ping", "AS SELECT true"),
+		s.prepare("timeout", "(text, text) AS SELECT "+setTimeout),
+	}
+	if version >= 170000 {
+		statements = append(statements, "SET transaction_timeout = 0")
+	}
+	statements = append(statements, s.prepareLocks(sequence)...)
+	return strings.Join(append(statements, s.SetTimeout(t),
+		"SELECT (extract(epoch FROM current_setting('idle_session_timeout')::interval) * 1000)::int8",
+	), "; ")
+}
+
+func (s Session) prepare(name, definition string) string {
+	return fmt.Sprintf("PREPARE locker_%s_%x %s", name, s, definition)
+}
+
+// Ping returns true. Like any statement, it restarts the idle timeout.
+func (s Session) Ping() string { return fmt.Sprintf("EXECUTE locker_ping_%x", s) }
+
+// SetTimeout changes the idle timeout.
+func (s Session) SetTimeout(t Timeout) string {
+	return fmt.Sprintf("EXECUTE locker_timeout_%x(%s)", s, t.args())
+}
+
+// Reset undoes Claim, for poolers that reuse a session without cleaning it.
+func (s Session) Reset() string {
+	return s.Ping() + "; SELECT pg_advisory_unlock_all(); UNLISTEN *; RESET ALL; DEALLOCATE ALL"
+}
+
+// Find, run on another session, returns a row as long as s has its locks.
+func (s Session) Find() string {
+	return fmt.Sprintf("SELECT pid FROM pg_locks WHERE locktype = 'advisory' AND objsubid = 1 AND %s = %d", lockID, s)
+}
+
+// Terminate is like Find, but also ends the session.
+func (s Session) Terminate() string {
+	return "SELECT pg_terminate_backend(pid) FROM (" + s.Find() + ") AS found"
+}
+
+// CancelWait interrupts process pid if it is a waiter.
+func CancelWait(pid int64) string {
+	return fmt.Sprintf("SELECT pg_cancel_backend(pid) FROM pg_stat_get_activity(%d) "+
+		"WHERE application_name LIKE 'locker wait%%'", pid)
+}

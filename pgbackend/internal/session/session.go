@@ -1,0 +1,164 @@
+// Package session opens server sessions that belong to this process alone.
+package session
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"math/rand/v2"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/jackc/pgx/v5"
+
+	"github.com/locker/locker/pgbackend/internal/query"
+	"github.com/locker/locker/pgbackend/internal/wire"
+)
+
+// SetupTimeout bounds each phase of opening a session.
+const SetupTimeout = 5 * time.Second
+
+var errInUse = errors.New("the pooler supplied a session that another client uses: " +
+	"set pool_mode=session and server_reset_query=DISCARD ALL")
+
+// Session is a connection and the server session that it has claimed.
+type Session struct {
+	*wire.Conn
+	SQL       query.Session
+	ServerPID int64
+	LockTable int64 // the number of entries in the server's lock table
+}
+
+// Pooled reports whether a pooler is known to be in front of the server.
+func (s *Session) Pooled() bool { return s.ServerPID != int64(s.PID) }
+
+// Close ends the session, which frees its locks.
+func (s *Session) Close() {
+	if s.Pooled() {
+		s.Send(s.SQL.Reset())
+	}
+	s.Conn.Close()
+}
+
+// Dialer opens sessions. It is safe for concurrent use.
+type Dialer struct {
+	Config        *pgx.ConnConfig
+	BeforeConnect func(context.Context, *pgx.ConnConfig) error // may be nil
+	Sequence      query.Sequence
+
+	probed      atomic.Bool // the pooler has passed the probe
+	quarantined sync.WaitGroup
+}
+
+// Dial opens and claims a session. It calls notify, which must not block, for each notification.
+func (d *Dialer) Dial(ctx context.Context, t query.Timeout, notify func(string)) (_ *Session, err error) {
+	for range 3 {
+		s := &Session{SQL: query.Session(rand.Int64())}
+		probes := make(chan string, 64)
+		s.Conn, err = d.connect(ctx, t.Label, func(payload string) {
+			select {
+			case probes <- payload:
+			default:
+			}
+			notify(payload)
+		})
+		if err != nil {
+			return nil, err
+		}
+		if err = d.claim(ctx, s, t, probes); err == nil {
+			return s, nil
+		}
+		if errors.Is(err, errInUse) {
+			d.quarantine(ctx, s.Conn)
+			continue
+		}
+		s.Conn.Close()
+		// PgBouncer can deliver a stray first reply, and the role's statement_timeout can cancel
+		// the statement that lifts it.
+		if !errors.Is(err, wire.ErrUnexpectedReply) && wire.Code(err) != wire.QueryCanceled {
+			break
+		}
+	}
+	return nil, err
+}
+
+// connect sends only startup parameters that poolers and proxies accept.
+func (d *Dialer) connect(ctx context.Context, label string, notify func(string)) (*wire.Conn, error) {
+	config := d.Config.Copy()
+	if config.ConnectTimeout == 0 {
+		config.ConnectTimeout = SetupTimeout
+	}
+	if d.BeforeConnect != nil {
+		ctx, cancel := context.WithTimeout(ctx, config.ConnectTimeout)
+		defer cancel()
+		if err := d.BeforeConnect(ctx, config); err != nil {
+			return nil, fmt.Errorf("BeforeConnect: %w", err)
+		}
+	}
+	if config.RuntimeParams == nil {
+		config.RuntimeParams = make(map[string]string)
+	}
+	config.RuntimeParams["application_name"] = label
+	config.RuntimeParams["client_encoding"] = "UTF8"
+	return wire.Connect(ctx, &config.Config, notify)
+}
+
+// claim checks the server and any pooler before it changes a setting.
+func (d *Dialer) claim(ctx context.Context, s *Session, t query.Timeout, probes <-chan string) error {
+	var version, idle int64
+	var standby bool
+	err := scan(ctx, s.Conn, query.Describe, &s.ServerPID, &version, &standby, &s.LockTable)
+	switch {
+	case err != nil:
+		return err
+	case version < 140000:
+		return fmt.Errorf("PostgreSQL %d is not supported: version 14 or later is required", version/10000)
+	case standby:
+		return ErrStandby
+	case s.Pooled() && !d.probed.Load():
+		if err := d.probe(ctx, s, t.Label, probes); err != nil {
+			return err
+		}
+		d.probed.Store(true)
+	}
+	err = scan(ctx, s.Conn, s.SQL.Claim(s.ServerPID, version, d.Sequence, t), &idle)
+	switch {
+	case wire.Code(err) == wire.DivisionByZero:
+		return errInUse
+	case err == nil && idle != t.Idle.Milliseconds():
+		return errors.New("the server or a proxy ignores idle_session_timeout, so locks could not expire")
+	}
+	return err
+}
+
+// ErrStandby reports a server that is in recovery.
+var ErrStandby = errors.New("the server is a standby: connect to the primary " +
+	"(with several hosts, add target_session_attrs=read-write)")
+
+// ErrNoReply reports a server that has stopped responding.
+var ErrNoReply = errors.New("the server did not reply in time")
+
+// scan runs one setup statement.
+func scan(ctx context.Context, conn *wire.Conn, sql string, dest ...any) error {
+	timer := time.AfterFunc(SetupTimeout, func() { conn.Abort(ErrNoReply) })
+	defer timer.Stop()
+	return conn.Send(sql).Scan(ctx, dest...)
+}
+
+// quarantine keeps a session with a dead client's locks out of the pooler's rotation, and silent,
+// so that its idle timeout can end it.
+func (d *Dialer) quarantine(ctx context.Context, conn *wire.Conn) {
+	d.quarantined.Go(func() {
+		ctx, cancel := context.WithTimeout(ctx, time.Minute)
+		defer cancel()
+		select {
+		case <-conn.Done():
+		case <-ctx.Done():
+		}
+		conn.Close()
+	})
+}
+
+// Wait waits for the Dialer's goroutines, which stop when the context passed to Dial ends.
+func (d *Dialer) Wait() { d.quarantined.Wait() }

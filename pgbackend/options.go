@@ -1,0 +1,70 @@
+package pgbackend
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"log/slog"
+	"strings"
+	"unicode"
+
+	"github.com/jackc/pgx/v5"
+)
+
+// Defaults for Options.
+const (
+	DefaultPrefix   = "locker:"
+	DefaultWaiters  = 4
+	DefaultSequence = "public.locker_tokens"
+)
+
+// Options configures a Backend. The zero value is valid.
+type Options struct {
+	// Prefix is hashed into every lock ID, so programs with different prefixes share no locks.
+	// The default is DefaultPrefix.
+	Prefix string
+	// Waiters is the maximum number of connections that wait for busy keys. The default is
+	// DefaultWaiters, or fewer if MaxConns is small.
+	Waiters int
+	// Sequence names the token sequence, as schema.name. The default is DefaultSequence.
+	Sequence string
+	// WithoutDDL stops the backend from creating the sequence.
+	WithoutDDL bool
+	// Logger receives configuration warnings. The default discards them.
+	Logger *slog.Logger
+	// MaxConns is the maximum number of connections. It must be at least Waiters + 2.
+	// The default is Waiters + 6.
+	MaxConns int
+	// MaxLocks is the maximum number of locks held at once. Past it, Acquire fails. The default
+	// fills half of the server's lock table: 1,600 locks on a server with default settings.
+	MaxLocks int
+	// BeforeConnect, if not nil, may change a copy of the configuration before each connection,
+	// for example to set a short-lived password. It may be called concurrently.
+	BeforeConnect func(context.Context, *pgx.ConnConfig) error
+}
+
+// normalize validates the options and fills in the defaults that do not depend on the server.
+func (o *Options) normalize() error {
+	o.Prefix = cmp.Or(o.Prefix, DefaultPrefix)
+	o.Sequence = cmp.Or(o.Sequence, DefaultSequence)
+	o.Logger = cmp.Or(o.Logger, slog.New(slog.DiscardHandler))
+	if o.Waiters == 0 && o.MaxConns != 0 {
+		o.Waiters = max(1, min(DefaultWaiters, (o.MaxConns-1)/2))
+	}
+	o.Waiters = cmp.Or(o.Waiters, DefaultWaiters)
+	o.MaxConns = cmp.Or(o.MaxConns, o.Waiters+6)
+
+	blank := func(r rune) bool { return unicode.IsSpace(r) || unicode.IsControl(r) }
+	switch {
+	case len(o.Prefix) > 128 || strings.ContainsFunc(o.Prefix, blank):
+		return fmt.Errorf("prefix %q has spaces or more than 128 bytes: use a short name such as %q",
+			o.Prefix, DefaultPrefix)
+	case o.Waiters < 1 || o.Waiters > 1000:
+		return fmt.Errorf("cannot use %d waiters: want 1 to 1000", o.Waiters)
+	case o.MaxConns < o.Waiters+2:
+		return fmt.Errorf("max_conns is %d: want at least %d (waiters + 2)", o.MaxConns, o.Waiters+2)
+	case o.MaxLocks < 0:
+		return fmt.Errorf("max_locks is %d: want a positive number", o.MaxLocks)
+	}
+	return nil
+}

@@ -1,0 +1,62 @@
+package pgbackend
+
+import (
+	"context"
+	"fmt"
+
+	"github.com/locker/locker"
+	"github.com/locker/locker/pgbackend/internal/query"
+)
+
+// Review implements [locker.Reviewer].
+func (b *Backend) Review(ctx context.Context) (findings []locker.Finding, err error) {
+	err = b.call(ctx, "review", "", func(ctx context.Context) (err error) {
+		findings, err = b.review(ctx)
+		return err
+	})
+	return findings, err
+}
+
+func (b *Backend) review(ctx context.Context) ([]locker.Finding, error) {
+	control, err := b.pool.Control(ctx)
+	if err != nil {
+		return nil, err
+	}
+	sequence, err := b.tokens.Lookup(ctx, control)
+	if err != nil {
+		return nil, err
+	}
+	var canWait bool
+	var standbys int64
+	if err := control.Send(query.Review).Scan(ctx, &canWait, &standbys); err != nil {
+		return nil, err
+	}
+	pooler := "no connection pooler detected"
+	if control.Pooled() {
+		pooler = "the connection pooler keeps each client on one session"
+	}
+	limit := fmt.Sprintf("each client may hold %d locks, which take %d of the lock table's %d entries",
+		b.opts.MaxLocks, entriesPerLock*b.opts.MaxLocks, control.LockTable)
+	return []locker.Finding{
+		finding("tokens", sequence != 0, "tokens come from the sequence "+b.opts.Sequence, b.noSequenceWarning()),
+		{Topic: "pooler", Message: pooler},
+		finding("permissions", canWait, "the role can take locks and wait for them",
+			"the role cannot wait for locks: grant it USAGE ON LANGUAGE plpgsql"),
+		finding("capacity", b.opts.MaxLocks <= defaultMaxLocks(control), limit,
+			limit+": lower max_locks or raise max_locks_per_transaction"),
+		finding("replicas", standbys == 0, "no standby is connected",
+			"locks are not replicated: a failover frees them, and the old primary grants them until it is stopped"),
+	}, nil
+}
+
+func finding(topic string, ok bool, message, warning string) locker.Finding {
+	if ok {
+		return locker.Finding{Topic: topic, Message: message}
+	}
+	return locker.Finding{Topic: topic, Severity: locker.SeverityWarning, Message: warning}
+}
+
+func (b *Backend) noSequenceWarning() string {
+	return fmt.Sprintf("tokens are transaction IDs, which go backwards after a dump and restore: "+
+		"have an administrator run %s; %s", b.tokens.Sequence.Create(), b.tokens.Sequence.Grant("<role>"))
+}

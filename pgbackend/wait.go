@@ -15,7 +15,7 @@ import (
 const (
 	maxWait        = 375 * time.Millisecond // for each of the two locks in a round
 	minWait        = 20 * time.Millisecond  // the same when many requests take turns
-	roundTimeout   = 2*maxWait + time.Second
+	roundTimeout   = 2*maxWait + 500*time.Millisecond
 	cancelInterval = 10 * time.Millisecond
 )
 

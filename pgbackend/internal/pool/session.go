@@ -126,7 +126,7 @@ func (s *Session) awaitExit(ctx context.Context) bool {
 	if s.Pooled() { // the pooler may give the process to the application at any moment
 		sql = s.SQL.Find()
 	}
-	for delay := 2 * time.Millisecond; ; delay = min(2*delay, checkInterval) {
+	for delay := 5 * time.Millisecond; ; delay = min(delay+delay/4, checkInterval) {
 		if rows, err := s.pool.Query(ctx, sql); err == nil && len(rows) == 0 {
 			return true
 		}

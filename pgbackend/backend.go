@@ -79,7 +79,7 @@ func NewFromPool(ctx context.Context, from *pgxpool.Pool, opts Options) (*Backen
 	}
 	config := from.Config()
 	if opts.BeforeConnect == nil {
-		opts.BeforeConnect = config.BeforeConnect
+		opts.BeforeConnect = ConnectHookFunc(config.BeforeConnect)
 	}
 	return New(ctx, config.ConnConfig, opts)
 }
@@ -100,8 +100,12 @@ func newBackend(config *pgx.ConnConfig, opts Options) (*Backend, error) {
 		tokens:   &token.Source{Sequence: sequence, Create: !opts.WithoutDDL},
 		requests: make(map[string]*request), grants: make(map[int64][]*grant),
 	}
+	dialer := &session.Dialer{Config: config.Copy(), Sequence: sequence}
+	if opts.BeforeConnect != nil {
+		dialer.BeforeConnect = opts.BeforeConnect.BeforeConnect
+	}
 	b.pool = pool.New(pool.Config{
-		Dialer:   &session.Dialer{Config: config.Copy(), BeforeConnect: opts.BeforeConnect, Sequence: sequence},
+		Dialer:   dialer,
 		Tokens:   b.tokens,
 		Holders:  opts.MaxConns - opts.Waiters - 1,
 		Waiters:  opts.Waiters,

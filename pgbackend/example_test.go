@@ -65,6 +65,29 @@ func ExampleNewFromPool() {
 	// Output: postgres
 }
 
+// A hook supplies the current password for each new connection.
+func ExampleConnectHookFunc() {
+	config, err := pgx.ParseConfig(exampleURL)
+	if err != nil {
+		fmt.Println(err)
+		return
+	}
+	fetchPassword := func(context.Context) (string, error) { return config.Password, nil }
+
+	backend, err := pgbackend.New(context.Background(), config, pgbackend.Options{
+		BeforeConnect: pgbackend.ConnectHookFunc(func(ctx context.Context, c *pgx.ConnConfig) (err error) {
+			c.Password, err = fetchPassword(ctx)
+			return err
+		}),
+	})
+	if err != nil {
+		fmt.Println(err)
+		return
+	}
+	fmt.Println(backend.Close())
+	// Output: <nil>
+}
+
 // Work that fits in one transaction needs no lease.
 func ExampleLockTx() {
 	ctx := context.Background()

@@ -38,9 +38,25 @@ type Options struct {
 	// MaxLocks is the maximum number of locks held at once. Past it, Acquire fails. The default
 	// fills half of the server's lock table: 1,600 locks on a server with default settings.
 	MaxLocks int
-	// BeforeConnect, if not nil, may change a copy of the configuration before each connection,
-	// for example to set a short-lived password. It may be called concurrently.
-	BeforeConnect func(context.Context, *pgx.ConnConfig) error
+	// BeforeConnect, if not nil, runs before each connection. See [ConnectHookFunc].
+	BeforeConnect ConnectHook
+}
+
+// A ConnectHook adjusts a copy of the configuration before each connection, for example to set a
+// short-lived password. It must be safe for concurrent use.
+type ConnectHook interface {
+	BeforeConnect(ctx context.Context, config *pgx.ConnConfig) error
+}
+
+// ConnectHookFunc adapts a function to [ConnectHook].
+type ConnectHookFunc func(context.Context, *pgx.ConnConfig) error
+
+// BeforeConnect calls f, unless it is nil.
+func (f ConnectHookFunc) BeforeConnect(ctx context.Context, config *pgx.ConnConfig) error {
+	if f == nil {
+		return nil
+	}
+	return f(ctx, config)
 }
 
 // normalize validates the options and fills in the defaults that do not depend on the server.

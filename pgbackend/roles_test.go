@@ -185,7 +185,9 @@ func TestRotatingPassword(t *testing.T) {
 	cycle(t, l, 0)
 
 	_, err = pgbackend.NewFromPool(t.Context(), pool, pgbackend.Options{
-		BeforeConnect: func(context.Context, *pgx.ConnConfig) error { return errors.New("vault is sealed") },
+		BeforeConnect: pgbackend.ConnectHookFunc(func(context.Context, *pgx.ConnConfig) error {
+			return errors.New("vault is sealed")
+		}),
 	})
 	wantError(t, err, "BeforeConnect: vault is sealed")
 }

@@ -13,29 +13,31 @@ import (
 
 func TestMain(m *testing.M) {
 	etcdtest.Serve()
-	examples, err := servertest.StartEtcd(context.Background(), servertest.EtcdOptions{Private: true})
+	server, err := servertest.StartEtcd(context.Background(), servertest.EtcdOptions{Private: true})
 	if err == nil {
-		exampleAddr = func() string { return examples.Addr }
+		sharedServer = server
 	} else {
-		_ = flag.Set("test.skip", "^Example") // tests skip themselves, or fail
+		_ = flag.Set("test.skip", "^Example") // each test skips or fails by itself
 	}
 	code := m.Run()
 	if err == nil {
-		_ = examples.Stop()
+		_ = server.Stop()
 	}
 	os.Exit(code)
 }
 
-// exampleAddr is where the examples find an etcd.
-var exampleAddr func() string
+// sharedServer serves the examples, and the tests that need only a key prefix of their own.
+var sharedServer *servertest.Server
 
-// TestEtcdConformance runs on the server that LOCKER_TEST_ETCD names, else on a private one, which the suite also hurts.
+func exampleAddr() string { return sharedServer.Addr }
+
+// This test uses the server in LOCKER_TEST_ETCD, or else a private one that it also restarts.
 func TestEtcdConformance(t *testing.T) {
 	t.Parallel()
 	conformance.Run(t, etcdtest.Harness(t, servertest.Etcd(t, servertest.EtcdOptions{})))
 }
 
-// TestEtcdClusterConformance runs alone: three members and their clients keep the processors busy enough.
+// This test is not parallel: three members and their clients keep two cores busy.
 func TestEtcdClusterConformance(t *testing.T) {
 	servertest.Long(t)
 	conformance.Run(t, etcdtest.ClusterHarness(t, servertest.EtcdThree(t)))

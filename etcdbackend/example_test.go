@@ -12,7 +12,7 @@ import (
 	"github.com/locker/locker/etcdbackend"
 )
 
-// A program that has an etcd client already gives it to New. Programs that do not can say
+// New uses an existing etcd client. A program without one can call
 // locker.Open(ctx, "etcd://h1:2379,h2:2379,h3:2379/myapp") instead.
 func ExampleNew() {
 	ctx := context.Background()

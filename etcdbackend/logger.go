@@ -8,7 +8,7 @@ import (
 	"go.uber.org/zap/zapcore"
 )
 
-// zapLogger hands what the client library logs to a slog.Logger. Left alone, the library writes to stderr.
+// zapLogger forwards the client library's log to a slog.Logger instead of stderr.
 func zapLogger(to *slog.Logger) *zap.Logger {
 	return zap.New(&slogCore{to: to.With("component", "etcd client")})
 }
@@ -21,7 +21,7 @@ func (c *slogCore) Enabled(level zapcore.Level) bool {
 }
 
 func (c *slogCore) With(fields []zapcore.Field) zapcore.Core {
-	return &slogCore{to: c.to.With(attributes(fields)...)}
+	return &slogCore{to: slog.New(c.to.Handler().WithAttrs(attributes(fields)))}
 }
 
 func (c *slogCore) Check(e zapcore.Entry, checked *zapcore.CheckedEntry) *zapcore.CheckedEntry {
@@ -32,20 +32,20 @@ func (c *slogCore) Check(e zapcore.Entry, checked *zapcore.CheckedEntry) *zapcor
 }
 
 func (c *slogCore) Write(e zapcore.Entry, fields []zapcore.Field) error {
-	c.to.Log(context.Background(), slogLevel(e.Level), e.Message, attributes(fields)...)
+	c.to.LogAttrs(context.Background(), slogLevel(e.Level), e.Message, attributes(fields)...)
 	return nil
 }
 
 func (c *slogCore) Sync() error { return nil }
 
-func attributes(fields []zapcore.Field) []any {
+func attributes(fields []zapcore.Field) []slog.Attr {
 	values := zapcore.NewMapObjectEncoder()
 	for _, f := range fields {
 		f.AddTo(values)
 	}
-	var list []any
+	var list []slog.Attr
 	for name, value := range values.Fields {
-		list = append(list, name, value)
+		list = append(list, slog.Any(name, value))
 	}
 	return list
 }
@@ -56,8 +56,6 @@ func slogLevel(level zapcore.Level) slog.Level {
 		return slog.LevelError
 	case level == zapcore.WarnLevel:
 		return slog.LevelWarn
-	case level == zapcore.InfoLevel:
-		return slog.LevelDebug // of interest to those who look for a fault
 	default:
 		return slog.LevelDebug
 	}

@@ -2,197 +2,133 @@ package etcdbackend_test
 
 import (
 	"context"
-	"errors"
-	"io"
-	"net"
+	"fmt"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"testing"
 	"time"
 
-	clientv3 "go.etcd.io/etcd/client/v3"
-	"google.golang.org/grpc"
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
 	"github.com/locker/locker"
-	"github.com/locker/locker/etcdbackend"
 	"github.com/locker/locker/internal/servertest"
 )
 
-// waits has a request wait in the background, and returns once it stands in the queue.
-func waits(t *testing.T, b *etcdbackend.Backend, req locker.Request) <-chan error {
-	t.Helper()
-	ended := make(chan error, 1)
-	go func() {
-		lease, err := b.Acquire(t.Context(), req)
-		if err == nil {
-			err = b.Release(t.Context(), lease)
-		}
-		ended <- err
-	}()
-	for holding := (locker.Holding{}); holding.Waiters == 0; {
-		var err error
-		if holding, err = b.Inspect(t.Context(), req.Key); err != nil {
-			t.Fatal(err)
-		}
-		if len(ended) > 0 {
-			t.Fatalf("the wait has ended: %v", <-ended)
-		}
-	}
-	return ended
-}
-
-// TestServerGone: calls whose ctx has no deadline end all the same, and say why.
 func TestServerGone(t *testing.T) {
 	servertest.Long(t)
 	t.Parallel()
-	server := servertest.Etcd(t, servertest.EtcdOptions{Private: true})
-	b := open(t, server.URL)
-	req := held(t, b)
-	req.TTL = 2 * time.Second
-	waited := waits(t, b, req)
-	works(t, b) // leaves a lease for the next lock
-	if err := server.Kill(t.Context()); err != nil {
-		t.Fatal(err)
+	f := private(t)
+	b := f.open()
+	lease := acquire(t, b, try("held"))
+	waiting, giveUp := context.WithCancel(t.Context())
+	defer giveUp()
+	canceled := enqueue(waiting, t, b, requestFor("held", time.Hour))
+	expired := enqueue(t.Context(), t, b, requestFor("held", 2*time.Second))
+	cycle(t, b, "k")
+	must(t, f.server.Kill(t.Context()))
+
+	ctx := within(t, 20*time.Second)
+	calls := []func() error{
+		func() error { return errOf(b.Acquire(ctx, try("idle lease"))) },
+		func() error { return errOf(b.Acquire(ctx, requestFor("new lease", time.Hour))) },
+		func() error { return errOf(b.Acquire(within(t, 2*time.Second), request("deadline"))) },
+		func() error { return errOf(b.Extend(ctx, lease)) },
+		func() error { return errOf(b.Inspect(ctx, "k")) },
+		func() error { return errOf(b.Review(ctx)) },
+		func() error { return <-expired },
 	}
-	began := time.Now()
-	calls := map[string]func() error{
-		"acquire": func() error { _, err := b.Acquire(t.Context(), try("k")); return err },
-		"inspect": func() error { _, err := b.Inspect(t.Context(), "k"); return err },
-		"wait":    func() error { return <-waited },
-	}
-	var all sync.WaitGroup
-	for name, call := range calls {
-		all.Go(func() {
-			err := call()
-			if err == nil {
-				t.Errorf("%s: a server that is gone has answered", name)
-				return
-			}
-			tells(t, err, "no server can be reached: check hosts and ports")
-			if took := time.Since(began); took > 20*time.Second {
-				t.Errorf("%s ended after %v", name, took)
-			}
-		})
-	}
-	all.Wait()
+	concurrently(t, len(calls), func(i int) error {
+		wantUnavailable(t, calls[i](), "check hosts and ports")
+		return ctx.Err() // the calls must give up by themselves
+	})
+	giveUp()
+	err := receive(t, canceled)
+	wantUnavailable(t, err, "check hosts and ports")
+	wantIs(t, err, context.Canceled)
 }
 
-// TestShortOutage: a server that is back in time is waited for, also by those who have no lease yet, and by a user whose login the
-// server has forgotten meanwhile.
-func TestShortOutage(t *testing.T) {
+func TestWaitEndsDuringPartition(t *testing.T) {
 	servertest.Long(t)
 	t.Parallel()
-	server := servertest.Etcd(t, servertest.EtcdOptions{Private: true})
-	enableUsers(t, direct(t, server.URL))
-	b := open(t, "etcd://root:s3cret@"+server.Addr)
-	lease, err := b.Acquire(t.Context(), request("k"))
-	if err != nil {
-		t.Fatal(err)
-	}
-	waited := waits(t, b, request("k"))
-	if err := server.Restart(t.Context()); err != nil {
-		t.Fatal(err)
-	}
-	works(t, b)
-	if err := b.Release(t.Context(), lease); err != nil {
-		t.Error(err)
-	}
-	if err := <-waited; err != nil {
-		t.Error(err)
-	}
+	b, network := openFaulty(t, shared(t).url())
+	acquire(t, b, try("k"))
+	waiting, giveUp := context.WithCancel(t.Context())
+	defer giveUp()
+	canceled := enqueue(waiting, t, b, requestFor("k", 2*time.Second))
+	expired := enqueue(t.Context(), t, b, requestFor("k", 2*time.Second))
+	time.Sleep(500 * time.Millisecond) // let the reply to the join arrive
+	network.Hold()
+	time.Sleep(4 * time.Second)
+	giveUp()
+	wantUnavailable(t, receive(t, canceled), "no reply")
+	network.Heal()
+	wantUnavailable(t, receive(t, expired), "lost its place")
 }
 
-// enableUsers makes a server want a user; there is only root.
-func enableUsers(t *testing.T, admin *clientv3.Client) {
-	t.Helper()
-	_, err := admin.UserAdd(t.Context(), "root", "s3cret")
-	if err == nil {
-		_, err = admin.UserGrantRole(t.Context(), "root", "root")
-	}
-	if err == nil {
-		_, err = admin.AuthEnable(t.Context())
-	}
-	if err != nil {
-		t.Fatal(err)
-	}
-}
-
-// TestLoginIsBounded: the client library asks for a password's worth before there is any call that could have a ctx.
-func TestLoginIsBounded(t *testing.T) {
+// Hedged copies that hang too must not use up the budget for further copies.
+func TestManyRequestsHang(t *testing.T) {
 	t.Parallel()
-	silent, err := net.Listen("tcp", "127.0.0.1:0") // accepts, and never answers
-	if err != nil {
-		t.Fatal(err)
-	}
-	t.Cleanup(func() { _ = silent.Close() })
-	ctx, cancel := context.WithTimeout(t.Context(), 100*time.Millisecond)
-	defer cancel()
-	began := time.Now()
-	_, err = locker.OpenLocker(ctx, "etcd://user:s3cret@"+silent.Addr().String()+"?dial_timeout=1m", locker.Config{})
-	if !errors.Is(err, context.DeadlineExceeded) || time.Since(began) > 10*time.Second {
-		t.Errorf("after %v: %v, want DeadlineExceeded after 100 ms", time.Since(began), err)
-	}
+	f := shared(t)
+	var on atomic.Bool
+	var mu sync.Mutex
+	copies := map[string]int{}
+	client := f.client(intercept(&on, func(ctx context.Context, txn *pb.TxnRequest, send sender) error {
+		key := string(txn.Compare[0].Key)
+		mu.Lock()
+		copies[key]++
+		hangs := copies[key] <= 2
+		mu.Unlock()
+		if hangs {
+			return hang(ctx)
+		}
+		return send(ctx)
+	}))
+	client.SetEndpoints(f.server.Addr, f.server.Addr)
+	b := f.wrap(client)
+	on.Store(true)
+	ctx := within(t, 8*time.Second)
+	concurrently(t, 32, func(i int) error { return errOf(b.Acquire(ctx, try(fmt.Sprint(i)))) })
 }
 
-// failing is a stream that ends with what is sent during an outage.
-type failing struct {
-	grpc.ClientStream
-	outage *atomic.Bool
-	end    context.CancelFunc
-}
-
-func (s failing) SendMsg(m any) error {
-	if s.outage.Load() {
-		s.end()
-		return io.EOF
-	}
-	return s.ClientStream.SendMsg(m)
-}
-
-// TestMissedKeepalives: two keepalives of a waiter have failed. The next one does not wait for its usual time, when the lease would be over.
-func TestMissedKeepalives(t *testing.T) {
-	servertest.Long(t)
+func TestTransientErrorsAreRetried(t *testing.T) {
 	t.Parallel()
-	server := servertest.Etcd(t, servertest.EtcdOptions{Private: true})
-	admin := direct(t, server.URL)
-	holder := open(t, server.URL)
-	if _, err := holder.Acquire(t.Context(), request("k")); err != nil {
-		t.Fatal(err)
+	var on atomic.Bool
+	failures := make(chan error, 1)
+	b := shared(t).dial(intercept(&on, func(context.Context, *pb.TxnRequest, sender) error {
+		on.Store(false)
+		return <-failures
+	}))
+	for _, err := range []error{
+		rpctypes.ErrGRPCRequestTooManyRequests, rpctypes.ErrGRPCNoLeader, rpctypes.ErrGRPCNotLeader,
+		rpctypes.ErrGRPCLeaderChanged, rpctypes.ErrGRPCTimeout, rpctypes.ErrGRPCStopped,
+		status.Error(codes.Unknown, "raft proposal dropped"),
+	} {
+		failures <- err
+		on.Store(true)
+		cycle(t, b, "k")
 	}
-	var outage atomic.Bool
-	b := newOn(t, server, nil, grpc.WithChainStreamInterceptor(
-		func(ctx context.Context, desc *grpc.StreamDesc, cc *grpc.ClientConn, method string, open grpc.Streamer, opts ...grpc.CallOption) (grpc.ClientStream, error) {
-			if desc.StreamName != "LeaseKeepAlive" {
-				return open(ctx, desc, cc, method, opts...)
-			}
-			if outage.Load() {
-				return nil, status.Error(codes.Unavailable, "it is out of reach")
-			}
-			ctx, cancel := context.WithCancel(ctx)
-			stream, err := open(ctx, desc, cc, method, opts...)
-			return failing{stream, &outage, cancel}, err
-		}))
-	req := request("k")
-	req.TTL = 9 * time.Second
-	waits(t, b, req)
-	time.Sleep(2500 * time.Millisecond)
-	outage.Store(true) // when the first is due, after three seconds, and the second after six
-	time.Sleep(3800 * time.Millisecond)
-	outage.Store(false)
-	time.Sleep(time.Second)
-	all, err := admin.Leases(t.Context())
-	if err != nil {
-		t.Fatal(err)
+}
+
+// A full database grants no locks, but held locks can be renewed and released.
+func TestFullDatabase(t *testing.T) {
+	t.Parallel()
+	f := private(t, "--quota-backend-bytes=1000000")
+	b := f.open()
+	lease := acquire(t, b, try("held"))
+	cycle(t, b, "k")
+	eventually(t, "the database is full", func() bool {
+		return errOf(f.admin.Put(t.Context(), "big", strings.Repeat("x", 100_000))) != nil
+	})
+	wantPermanent(t, openError(t, f.url()), "alarm disarm")
+	for range 2 { // with an idle lease, then without
+		wantPermanent(t, errOf(b.Acquire(t.Context(), request("k"))), "alarm disarm")
 	}
-	for _, l := range all.Leases {
-		left, err := admin.TimeToLive(t.Context(), l.ID)
-		if err != nil {
-			t.Fatal(err)
-		}
-		if left.GrantedTTL == 9 && left.TTL < 6 {
-			t.Errorf("of a TTL of 9 s %d s are left, a second after the outage", left.TTL)
-		}
-	}
+	wantFinding(t, b, "storage", locker.SeverityWarning, "NOSPACE")
+	must(t, errOf(b.Extend(t.Context(), lease)))
+	must(t, b.Release(t.Context(), lease))
+	f.wantClean(b)
 }

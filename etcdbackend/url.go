@@ -2,14 +2,9 @@ package etcdbackend
 
 import (
 	"context"
-	"crypto/tls"
-	"crypto/x509"
 	"errors"
 	"fmt"
 	"net"
-	"net/url"
-	"os"
-	"slices"
 	"strings"
 	"time"
 
@@ -18,6 +13,18 @@ import (
 	"google.golang.org/grpc/backoff"
 
 	"github.com/locker/locker"
+	"github.com/locker/locker/etcdbackend/internal/rpc"
+	"github.com/locker/locker/internal/backend/urlparam"
+)
+
+const (
+	defaultPort        = "2379"
+	defaultDialTimeout = 3 * time.Second
+	// An idle connection is pinged after pingInterval, gRPC's minimum, and closed after pingTimeout.
+	pingInterval = 10 * time.Second
+	pingTimeout  = 3 * time.Second
+	// windowSize fixes the flow-control windows. To size them itself, gRPC pings after each reply.
+	windowSize = 1 << 20
 )
 
 func init() {
@@ -25,197 +32,101 @@ func init() {
 	locker.Register("etcds", open)
 }
 
-// open makes a Backend with a client of its own from a URL.
+// open returns a Backend that owns its client.
 func open(ctx context.Context, cfg locker.Config) (locker.Locker, error) {
-	settings, opts, err := fromURL(cfg)
+	config, err := clientConfig(cfg)
 	if err != nil {
-		return nil, &locker.Error{Op: "open", Backend: name, Err: err}
+		return nil, wrap(ctx, "open", "", err)
 	}
-	client, closeClient, err := login(ctx, settings)
-	if errors.Is(err, context.DeadlineExceeded) && ctx.Err() == nil {
-		err = fmt.Errorf("no server has answered to the login within %v: check hosts and ports: %w", settings.DialTimeout, err)
-	}
+	client, err := newClient(ctx, config)
 	if err != nil {
-		return nil, &locker.Error{Op: "open", Backend: name, Err: explain(err)}
+		return nil, wrap(ctx, "open", "", err)
 	}
-	b, err := newBackend(ctx, client, closeClient, opts)
+	var opts Options
+	if path := strings.Trim(cfg.URL.Path, "/"); path != "" {
+		opts.Prefix = path + "/"
+	}
+	b, err := New(ctx, client, opts)
 	if err != nil {
-		return nil, &locker.Error{Op: "open", Backend: name, Err: errors.Join(err, closeClient())}
+		_ = client.Close()
+		return nil, err
 	}
+	b.closeClient = client.Close
 	return b, nil
 }
 
-// login makes a client, which asks the servers only if there is a user to log in. ctx bounds that, and not the client.
-func login(ctx context.Context, settings *clientv3.Config) (*clientv3.Client, func() error, error) {
-	living, end := context.WithCancel(context.Background())
-	defer context.AfterFunc(ctx, end)()
-	settings.Context = living
-	client, err := clientv3.New(*settings)
-	if err != nil {
-		end()
-		if ctx.Err() != nil {
-			err = ctx.Err()
-		}
-		return nil, nil, err
+// newClient creates a client, which logs in if config has a user. ctx bounds only the login.
+func newClient(ctx context.Context, config clientv3.Config) (*clientv3.Client, error) {
+	lifetime, cancel := context.WithCancel(context.Background())
+	defer context.AfterFunc(ctx, cancel)()
+	config.Context = lifetime
+	client, err := clientv3.New(config)
+	if !errors.Is(err, context.DeadlineExceeded) && !errors.Is(err, context.Canceled) {
+		return client, rpc.Classify(err)
 	}
-	return client, func() error {
-		defer end()
-		return client.Close()
-	}, nil
+	// A login that times out hides the cause, such as a bad certificate. Connect without one.
+	config.Username, config.Password = "", ""
+	if client, err = clientv3.New(config); err != nil {
+		return nil, err
+	}
+	defer client.Close()
+	if err := rpc.NewConn(client).Connect(ctx); err != nil {
+		return nil, err
+	}
+	return nil, fmt.Errorf("%w: no reply to the login within dial_timeout (%v)", locker.ErrUnavailable, config.DialTimeout)
 }
 
-const (
-	defaultDialTimeout = 3 * time.Second
-	// A connection that has carried nothing for keepaliveTime is probed, and given up after keepaliveTimeout. Less the
-	// library does not allow.
-	keepaliveTime    = 10 * time.Second
-	keepaliveTimeout = 3 * time.Second
-	// window is how much a server may send before it is read.
-	window = 1 << 20
-)
-
-// fromURL reads the settings. No error repeats what may be a password.
-func fromURL(cfg locker.Config) (*clientv3.Config, Options, error) {
-	opts := Options{Prefix: strings.Trim(cfg.URL.Path, "/")}
-	if opts.Prefix != "" {
-		opts.Prefix += "/"
-	}
-	timeout := defaultDialTimeout
-	var files tlsFiles
-	err := readParams(cfg.URL.Query(), map[string]func(string) error{
-		"dial_timeout": duration(&timeout),
-		"ca":           text(&files.ca),
-		"cert":         text(&files.cert),
-		"key":          text(&files.key),
-	})
-	if err != nil {
-		return nil, opts, err
-	}
+// clientConfig translates the URL's hosts, credentials and parameters.
+func clientConfig(cfg locker.Config) (config clientv3.Config, err error) {
 	password, hasPassword := cfg.URL.User.Password()
-	user := cfg.URL.User.Username()
-	if (user == "") != (password == "") || hasPassword && user == "" {
-		return nil, opts, errors.New("the URL has a user without a password, or a password without a user: write etcd://user:password@host")
+	config = clientv3.Config{
+		Endpoints:            urlparam.Addrs(cfg.URL, defaultPort),
+		Username:             cfg.URL.User.Username(),
+		Password:             password,
+		DialTimeout:          defaultDialTimeout,
+		DialKeepAliveTime:    pingInterval,
+		DialKeepAliveTimeout: pingTimeout,
+		Logger:               zapLogger(cfg.Logger),
 	}
+	var secure urlparam.TLS
+	params := urlparam.Set{"dial_timeout": urlparam.Duration(&config.DialTimeout)}
+	secure.AddTo(params)
+	if err := params.Parse(cfg.URL.Query()); err != nil {
+		return config, err
+	}
+	config.DialOptions = dialOptions(cfg, config.DialTimeout)
+	if secure.ServerName != "" { // gRPC verifies the authority, not tls.Config.ServerName
+		config.DialOptions = append(config.DialOptions, grpc.WithAuthority(secure.ServerName))
+	}
+	switch {
+	case config.Username != "" && password == "":
+		err = errors.New("the URL has a user without a password; use etcd://user:password@host")
+	case config.Username == "" && hasPassword:
+		err = errors.New("the URL has a password without a user; use etcd://user:password@host")
+	case cfg.URL.Scheme == "etcds":
+		config.TLS, err = secure.Config()
+	case secure != urlparam.TLS{}:
+		err = errors.New("TLS parameters require the scheme etcds://")
+	}
+	return config, err
+}
+
+func dialOptions(cfg locker.Config, timeout time.Duration) []grpc.DialOption {
 	dial := cfg.Dial
 	if dial == nil {
 		dial = (&net.Dialer{KeepAlive: 30 * time.Second}).DialContext
 	}
-	client := &clientv3.Config{
-		Endpoints:            endpoints(cfg.URL),
-		Username:             user,
-		Password:             password,
-		DialTimeout:          timeout, // for the login
-		DialKeepAliveTime:    keepaliveTime,
-		DialKeepAliveTimeout: keepaliveTimeout,
-		Logger:               zapLogger(cfg.Logger),
-		DialOptions: []grpc.DialOption{
-			grpc.WithContextDialer(func(ctx context.Context, addr string) (net.Conn, error) {
-				ctx, cancel := context.WithTimeout(ctx, timeout)
-				defer cancel()
-				return dial(ctx, "tcp", addr)
-			}),
-			// Windows of a fixed size: to find the best one the library pings after each answer.
-			grpc.WithInitialWindowSize(window),
-			grpc.WithInitialConnWindowSize(window),
-			grpc.WithConnectParams(grpc.ConnectParams{
-				Backoff:           backoff.Config{BaseDelay: 50 * time.Millisecond, Multiplier: 1.6, Jitter: 0.2, MaxDelay: time.Second},
-				MinConnectTimeout: timeout,
-			}),
-		},
+	return []grpc.DialOption{
+		grpc.WithContextDialer(func(ctx context.Context, addr string) (net.Conn, error) {
+			ctx, cancel := context.WithTimeout(ctx, timeout)
+			defer cancel()
+			return dial(ctx, "tcp", addr)
+		}),
+		grpc.WithStaticStreamWindowSize(windowSize),
+		grpc.WithStaticConnWindowSize(windowSize),
+		grpc.WithConnectParams(grpc.ConnectParams{
+			Backoff:           backoff.Config{BaseDelay: 50 * time.Millisecond, Multiplier: 1.6, Jitter: 0.2, MaxDelay: time.Second},
+			MinConnectTimeout: timeout,
+		}),
 	}
-	if cfg.URL.Scheme == "etcds" {
-		if client.TLS, err = files.config(); err != nil {
-			return nil, opts, err
-		}
-	} else if files != (tlsFiles{}) {
-		return nil, opts, errors.New("the parameters ca, cert and key are for TLS: write etcds://")
-	}
-	return client, opts, nil
-}
-
-// endpoints adds what a URL may leave out.
-func endpoints(u *url.URL) []string {
-	list := strings.Split(u.Host, ",")
-	for i, host := range list {
-		one := url.URL{Host: host}
-		name, port := one.Hostname(), one.Port()
-		if name == "" {
-			name = "localhost"
-		}
-		if port == "" {
-			port = "2379"
-		}
-		list[i] = net.JoinHostPort(name, port)
-	}
-	return list
-}
-
-// readParams hands each parameter to its reader.
-func readParams(params url.Values, readers map[string]func(string) error) error {
-	for param, values := range params {
-		read, ok := readers[param]
-		if !ok {
-			known := make([]string, 0, len(readers))
-			for name := range readers {
-				known = append(known, name)
-			}
-			slices.Sort(known)
-			// Its name is not told: it may be the rest of a password with an "&".
-			return fmt.Errorf("a parameter is unknown: known are %s", strings.Join(known, ", "))
-		}
-		if len(values) != 1 {
-			return fmt.Errorf("the parameter %s is given %d times", param, len(values))
-		}
-		if err := read(values[0]); err != nil {
-			return fmt.Errorf("the parameter %s %w", param, err)
-		}
-	}
-	return nil
-}
-
-func text(to *string) func(string) error {
-	return func(value string) error {
-		*to = value
-		return nil
-	}
-}
-
-func duration(to *time.Duration) func(string) error {
-	return func(value string) error {
-		d, err := time.ParseDuration(value)
-		if err != nil || d <= 0 {
-			return errors.New("must be a duration such as 3s or 500ms")
-		}
-		*to = d
-		return nil
-	}
-}
-
-// tlsFiles are PEM files: the authority to trust, and a certificate of our own with its key.
-type tlsFiles struct{ ca, cert, key string }
-
-// config trusts the system's authorities unless another one is named. The library fills in each host's name.
-func (f tlsFiles) config() (*tls.Config, error) {
-	secure := &tls.Config{MinVersion: tls.VersionTLS12}
-	if f.ca != "" {
-		pem, err := os.ReadFile(f.ca)
-		if err != nil {
-			return nil, fmt.Errorf("the parameter ca: %w", err)
-		}
-		secure.RootCAs = x509.NewCertPool()
-		if !secure.RootCAs.AppendCertsFromPEM(pem) {
-			return nil, fmt.Errorf("the parameter ca: %s has no certificate in PEM form", f.ca)
-		}
-	}
-	if (f.cert == "") != (f.key == "") {
-		return nil, errors.New("the parameters cert and key belong together: give both")
-	}
-	if f.cert != "" {
-		pair, err := tls.LoadX509KeyPair(f.cert, f.key)
-		if err != nil {
-			return nil, fmt.Errorf("the parameters cert and key: %w", err)
-		}
-		secure.Certificates = []tls.Certificate{pair}
-	}
-	return secure, nil
 }

@@ -2,157 +2,132 @@ package etcdbackend_test
 
 import (
 	"context"
-	"slices"
-	"sync"
+	"errors"
+	"io"
+	"sync/atomic"
 	"testing"
 	"time"
 
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	clientv3 "go.etcd.io/etcd/client/v3"
 
 	"github.com/locker/locker"
-	"github.com/locker/locker/conformance"
 	"github.com/locker/locker/internal/servertest"
 )
 
-// TestHandoverOnABusyServer: writes to other keys must not slow a waiter down. A watch that begins at a revision which the
-// server has passed is served every 100 ms, so half of the handovers took longer than 50 ms. What else the machine does
-// shows in the writes, too. It is not parallel to other tests.
-func TestHandoverOnABusyServer(t *testing.T) {
-	servertest.Long(t)
-	server := servertest.Etcd(t, servertest.EtcdOptions{Private: true})
-	noise := direct(t, server.URL)
-	ctx, cancel := context.WithCancel(t.Context())
-	var writes []time.Duration
-	var noisy sync.WaitGroup
-	noisy.Go(func() {
-		for ctx.Err() == nil {
-			began := time.Now()
-			_, _ = noise.Put(ctx, "noise", "")
-			writes = append(writes, time.Since(began))
+// Watches must start at the current revision, because etcd serves the others only every 100 ms.
+// What happens before they start must still be noticed.
+func TestBreakBeforeWatchesStart(t *testing.T) {
+	t.Parallel()
+	f := shared(t)
+	broken := make(chan struct{})
+	watches := watchTap{send: func(ctx context.Context, _ int32, req *pb.WatchRequest) error {
+		if revision := req.GetCreateRequest().GetStartRevision(); revision != 0 {
+			t.Errorf("a watch starts at revision %d", revision)
 		}
-	})
-	defer noisy.Wait()
-	defer cancel()
+		return await(ctx, broken)
+	}}
+	b := f.dial(watches.on("Watch"))
+	lease, lost := acquireWatched(t, b, "k")
+	done := enqueue(t.Context(), t, b, request("k"))
+	must(t, f.open().Break(t.Context(), locker.Holding{Key: "k", Token: lease.Token}))
+	close(broken)
+	receive(t, lost)
+	must(t, receive(t, done))
+}
 
-	holder, next := open(t, server.URL), open(t, server.URL)
-	lease, err := holder.Acquire(t.Context(), request("busy"))
-	if err != nil {
-		t.Fatal(err)
-	}
-	var took []time.Duration
-	for range 20 {
-		type grant struct {
-			lease locker.Lease
-			err   error
-			at    time.Time
-		}
-		granted := make(chan grant, 1)
-		waiting, err := holder.Inspect(t.Context(), "busy")
-		if err != nil || waiting.Waiters != 0 {
-			t.Fatalf("%d wait already: %v", waiting.Waiters, err)
-		}
-		go func() {
-			lease, err := next.Acquire(t.Context(), request("busy"))
-			granted <- grant{lease, err, time.Now()}
-		}()
-		for waiting.Waiters == 0 {
-			if waiting, err = holder.Inspect(t.Context(), "busy"); err != nil {
-				t.Fatal(err)
-			}
-		}
-		released := time.Now()
-		if err := holder.Release(t.Context(), lease); err != nil {
-			t.Fatal(err)
-		}
-		g := <-granted
-		if g.err != nil {
-			t.Fatal(g.err)
-		}
-		took = append(took, g.at.Sub(released))
-		holder, next, lease = next, holder, g.lease
-	}
-	cancel()
-	noisy.Wait()
-	slices.Sort(took)
-	slices.Sort(writes)
-	write := writes[len(writes)/2]
-	if median := took[len(took)/2]; median > 25*time.Millisecond+10*write {
-		t.Errorf("half of the handovers took longer than %v, and half of the writes less than %v: %v", median, write, took)
-	} else {
-		t.Logf("half of the handovers took up to %v", median)
+func TestSilentWatch(t *testing.T) {
+	servertest.Long(t)
+	t.Parallel()
+	watches := watchTap{send: func(ctx context.Context, _ int32, _ *pb.WatchRequest) error { return hang(ctx) }}
+	b := shared(t).dial(watches.on("Watch"))
+	lease := acquire(t, b, try("k"))
+	done := enqueue(t.Context(), t, b, requestFor("k", 3*time.Second))
+	must(t, b.Release(t.Context(), lease))
+	must(t, receive(t, done))
+}
+
+func TestWaiterReportsTheHolderNotItsNeighbor(t *testing.T) {
+	t.Parallel()
+	f := shared(t)
+	b := f.open()
+	req := try("k")
+	req.Holder = "first"
+	acquire(t, b, req)
+	enqueue(t.Context(), t, b, request("k"))
+	_, err := b.Acquire(within(t, 900*time.Millisecond), request("k"))
+	if held, ok := errors.AsType[*locker.HeldError](err); !ok || held.Holder != "first" {
+		t.Errorf("got %v, want a HeldError that names the holder", err)
 	}
 }
 
-// TestWaiterOnASlowLink: that an answer takes long does not mean that the waiter's lease has ended.
-func TestWaiterOnASlowLink(t *testing.T) {
+func TestWaiterOnSlowNetwork(t *testing.T) {
 	servertest.Long(t)
 	t.Parallel()
-	server := servertest.Etcd(t, servertest.EtcdOptions{Private: true})
-	holder := open(t, server.URL)
-	lease, err := holder.Acquire(t.Context(), request("slow"))
-	if err != nil {
-		t.Fatal(err)
-	}
-	net := conformance.NewNetwork()
-	t.Cleanup(func() { _ = net.Close() })
-	waiter := openConfig(t, server.URL, locker.Config{Dial: net.DialContext})
-	net.Delay(450*time.Millisecond, 450*time.Millisecond)
-	granted := make(chan error, 1)
-	go func() {
-		req := request("slow")
-		req.TTL = 2 * time.Second
-		_, err := waiter.Acquire(t.Context(), req)
-		granted <- err
-	}()
+	f := shared(t)
+	holder := f.open()
+	lease := acquire(t, holder, try("k"))
+	waiter, network := openFaulty(t, f.url())
+	network.Delay(450*time.Millisecond, 450*time.Millisecond)
+	defer network.Heal()
+	done := make(chan error, 1)
+	go func() { done <- errOf(waiter.Acquire(t.Context(), requestFor("k", 2*time.Second))) }()
 	select {
-	case err := <-granted:
-		t.Fatalf("the wait ended while the lock is held: %v", err)
+	case err := <-done:
+		t.Fatalf("the wait ended while the lock was held: %v", err)
 	case <-time.After(5 * time.Second):
 	}
-	if err := holder.Release(t.Context(), lease); err != nil {
-		t.Fatal(err)
-	}
-	if err := <-granted; err != nil {
-		t.Error(err)
-	}
-	net.Heal()
+	must(t, holder.Release(t.Context(), lease))
+	must(t, receive(t, done))
 }
 
-// TestWaiterIsToldOfItsLease: the server lease of a waiter ends right after it has begun to wait, and its TTL is long.
-func TestWaiterIsToldOfItsLease(t *testing.T) {
+func TestWaiterLeaseRevoked(t *testing.T) {
 	t.Parallel()
-	server := servertest.Etcd(t, servertest.EtcdOptions{Private: true})
-	admin := direct(t, server.URL)
-	holder, waiter := open(t, server.URL), open(t, server.URL)
-	if _, err := holder.Acquire(t.Context(), request("k")); err != nil {
-		t.Fatal(err)
-	}
-	leases := func() map[clientv3.LeaseID]bool {
-		all, err := admin.Leases(t.Context())
-		if err != nil {
-			t.Fatal(err)
+	f := shared(t)
+	b := f.open()
+	acquire(t, b, try("k"))
+	done := enqueue(t.Context(), t, b, requestFor("k", time.Hour))
+	time.Sleep(500 * time.Millisecond) // a request that is still joining would take a new lease
+	must(t, errOf(f.admin.Revoke(t.Context(), clientv3.LeaseID(f.lastEntry("k").Lease))))
+	wantPermanent(t, receive(t, done), "lost its place in the queue")
+}
+
+// At one keepalive per third of the TTL, the lease would expire after three failures.
+func TestWaiterRetriesFailedKeepalives(t *testing.T) {
+	servertest.Long(t)
+	t.Parallel()
+	var failures atomic.Int32
+	keepalives := keepaliveTap{send: func(context.Context, int32, *pb.LeaseKeepAliveRequest) error {
+		if failures.Add(-1) >= 0 {
+			return io.EOF
 		}
-		ids := make(map[clientv3.LeaseID]bool)
-		for _, l := range all.Leases {
-			ids[l.ID] = true
-		}
-		return ids
+		return nil
+	}}
+	b := shared(t).dial(keepalives.on("LeaseKeepAlive"))
+	lease := acquire(t, b, try("k"))
+	done := enqueue(t.Context(), t, b, requestFor("k", 4*time.Second))
+	failures.Store(5)
+	eventually(t, "a keepalive gets through", func() bool { return failures.Load() < 0 })
+	must(t, b.Release(t.Context(), lease))
+	must(t, receive(t, done))
+}
+
+// After a reconnect, the client library resumes the watch at a revision that is gone.
+func TestWaiterSurvivesCompaction(t *testing.T) {
+	t.Parallel()
+	f := private(t)
+	holder := f.open()
+	waiter, network := openFaulty(t, f.url())
+	for range 3 {
+		lease := acquire(t, holder, try("k"))
+		done := enqueue(t.Context(), t, waiter, request("k"))
+		must(t, errOf(f.admin.Put(t.Context(), "other", "")))
+		put, err := f.admin.Put(t.Context(), "other", "")
+		must(t, err)
+		must(t, errOf(f.admin.Compact(t.Context(), put.Header.Revision)))
+		network.Reset()
+		must(t, holder.Release(t.Context(), lease))
+		must(t, receive(t, done))
 	}
-	before := leases()
-	req := request("k")
-	req.TTL = time.Hour
-	answer := waits(t, waiter, req)
-	for id := range leases() {
-		if !before[id] {
-			if _, err := admin.Revoke(t.Context(), id); err != nil {
-				t.Fatal(err)
-			}
-		}
-	}
-	select {
-	case err := <-answer:
-		tells(t, err, "has ended this request's place in the queue")
-	case <-time.After(5 * time.Second):
-		t.Fatal("a waiter without a lease is not told")
-	}
+	f.wantClean(holder, waiter)
 }

@@ -1,0 +1,31 @@
+// Package etcdbackend stores locks in etcd 3.5 or later, on one server or a cluster.
+//
+// Importing it registers the URL schemes etcd and etcds (TLS) with [locker.Open]. Use [New] if the
+// program already has an etcd client.
+//
+// # URLs
+//
+//	etcd://user:password@h1:2379,h2:2379,[::1]:2379/myapp/locks
+//	etcds://h1,h2,h3/myapp?ca=/etc/ssl/etcd.pem&cert=/etc/ssl/me.pem&key=/etc/ssl/me.key
+//
+// The path is the key prefix, on which the user needs readwrite permission. The parameters are
+// dial_timeout and, for TLS, ca, cert, key, server_name and skip_verify.
+//
+// # Guarantees
+//
+// A lock is a key with a lease of its own, and its fencing token is the key's create revision.
+// Both survive crashes, restarts and elections. Waiters are served in order of arrival.
+//
+// TTLs are rounded up to whole seconds and to the server's minimum, which is 2 s by default. An
+// expired lock is freed up to 1.5 s late, or up to one more TTL late after an election.
+//
+// A leader that freezes, and resumes after it was replaced, can revoke leases early
+// (https://github.com/etcd-io/etcd/issues/15247). The holder finds out at its next renewal, and
+// only the token protects its writes until then. Restoring a snapshot makes tokens go backwards
+// unless the restore bumps the revision.
+//
+// During an outage a request is retried for up to 10 s. The call then fails with an error that
+// matches [locker.ErrUnavailable].
+//
+// See docs/etcd.md for server settings, proxies and the stored format.
+package etcdbackend

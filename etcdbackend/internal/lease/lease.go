@@ -1,0 +1,60 @@
+// Package lease grants, renews, reuses and revokes etcd leases.
+//
+// Each request for a lock has a lease to itself. One lock's renewals therefore never keep another
+// alive, and revoking the lease undoes the request, including writes that are still in flight.
+// A released lock's lease goes to the next request, which saves the round trip of a grant.
+package lease
+
+import (
+	"sync"
+	"sync/atomic"
+	"time"
+
+	clientv3 "go.etcd.io/etcd/client/v3"
+
+	"github.com/locker/locker/internal/clock"
+)
+
+// Lease is an etcd lease that is known to last until Start + TTL, unless it is revoked.
+type Lease struct {
+	ID clientv3.LeaseID
+	// TTL is the requested TTL. A member may report a longer one, its own minimum, but the
+	// leader's minimum can be lower.
+	TTL time.Duration
+
+	reported time.Duration // the TTL in the reply to the grant
+	clock    clock.Clock
+	revoked  atomic.Bool // a revocation may have been sent
+
+	mu    sync.Mutex
+	start clock.Reading
+}
+
+// Start returns a time before the grant or the last confirmed keepalive was sent.
+func (l *Lease) Start() time.Time {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return l.start.Mono
+}
+
+// Age returns the time since Start, including any time that the machine was suspended.
+func (l *Lease) Age() time.Duration {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return l.clock.Now().Since(l.start.Mono, l.start)
+}
+
+// Fresh reports whether so little of the TTL has passed that a new lock needs no keepalive.
+func (l *Lease) Fresh() bool { return l.Age() < min(l.TTL/100, 20*time.Millisecond) }
+
+// reusable reports whether the lease has as much time left as that of a lock which is renewed.
+func (l *Lease) reusable() bool { return l.Age() < l.TTL/3 }
+
+// advance moves Start forward. Renewals can be confirmed in any order.
+func (l *Lease) advance(start clock.Reading) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if start.Mono.After(l.start.Mono) {
+		l.start = start
+	}
+}

@@ -1,0 +1,78 @@
+package rpc
+
+import (
+	"errors"
+	"fmt"
+	"strings"
+
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+
+	"github.com/locker/locker"
+	"github.com/locker/locker/internal/backend"
+)
+
+// transient reports whether err comes from an outage, an election or overload. The request may
+// have been applied all the same.
+func transient(err error) bool {
+	if err == nil {
+		return false
+	}
+	if known, ok := errors.AsType[rpctypes.EtcdError](rpctypes.Error(err)); ok {
+		if known.Code() == codes.Unavailable ||
+			errors.Is(known, rpctypes.ErrNotLeader) || errors.Is(known, rpctypes.ErrTooManyRequests) {
+			return true
+		}
+	}
+	// The client library has no names for the two errors that a change of leader can cause.
+	return errors.Is(err, locker.ErrUnavailable) ||
+		status.Code(err) == codes.Unavailable && !tlsRejected(err) ||
+		strings.HasSuffix(err.Error(), "raft proposal dropped") ||
+		strings.HasSuffix(err.Error(), "not a primary lessor")
+}
+
+// tlsRejected reports whether either side refused the TLS handshake. gRPC keeps only the text of
+// such an error, under the code Unavailable.
+func tlsRejected(err error) bool { return strings.Contains(err.Error(), " tls: ") }
+
+// Classify makes a transient error match [locker.ErrUnavailable]. [Retry] does so by itself.
+func Classify(err error) error {
+	if transient(err) {
+		return backend.Unavailable(err)
+	}
+	return err
+}
+
+// hints maps fragments of error messages to advice. The first match applies.
+var hints = []struct{ fragment, advice string }{
+	{"database space exceeded", "the database is full; compact and defragment it, then run etcdctl alarm disarm"},
+	{"user name is empty", "the server requires a user; use etcd://user:password@host"},
+	{"invalid auth token", "the auth token is missing or expired; use etcd://user:password@host"},
+	{"authentication failed", "check the user name and password"},
+	{"permission denied", "the user needs readwrite permission on the key prefix"},
+	{"certificate signed by unknown authority", "the server's CA is not trusted; set URL parameter ca"},
+	{"failed to verify certificate", "check the host name and URL parameters ca and server_name"},
+	{"certificate required", "the server requires a client certificate (URL parameters cert and key)"},
+	{"bad certificate", "the server requires a valid client certificate (URL parameters cert and key)"},
+	{"authentication handshake failed", "TLS handshake failed; check host and port, or use etcd:// for a server without TLS"},
+	{"error reading server preface", "no gRPC greeting; check host and port, or use etcds:// for a server with TLS"},
+	{"Error while dialing", "cannot connect; check hosts and ports"},
+	// With TLS 1.3 the server rejects a client after the handshake, and its alert can get lost.
+	{"failed to write", closedByServer},
+	{"write: broken pipe", closedByServer},
+	{"write: connection reset", closedByServer},
+}
+
+const closedByServer = "the server closed the connection; if this persists, it may require " +
+	"etcds:// or a client certificate (URL parameters cert and key)"
+
+// Explain adds advice to a non-nil error, if there is any.
+func Explain(err error) error {
+	for _, hint := range hints {
+		if strings.Contains(err.Error(), hint.fragment) {
+			return fmt.Errorf("%s: %w", hint.advice, err)
+		}
+	}
+	return err
+}

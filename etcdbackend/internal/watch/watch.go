@@ -1,0 +1,101 @@
+// Package watch keeps etcd watches running across compaction, elections and expired auth tokens.
+package watch
+
+import (
+	"context"
+	"strconv"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	clientv3 "go.etcd.io/etcd/client/v3"
+	"google.golang.org/grpc/metadata"
+
+	"github.com/locker/locker/etcdbackend/internal/rpc"
+)
+
+// restartDelay is the pause before a failed watch is created again.
+const restartDelay = 100 * time.Millisecond
+
+// Watcher creates watches on a shared stream.
+type Watcher struct {
+	client clientv3.Watcher
+	stream atomic.Int64 // selects the stream: the client library has one per set of metadata
+}
+
+// New returns a Watcher on client.
+func New(client clientv3.Watcher) *Watcher { return &Watcher{client: client} }
+
+// A Handler processes a watch response. An error restarts the watch.
+type Handler func(clientv3.WatchResponse) error
+
+// Run watches key until ctx ends.
+//
+// The watch starts and restarts at the member's current revision, because etcd serves a watch that
+// starts in the past only every 100 ms. Each start yields a response with Created set, and the
+// handler must then look for what it has missed.
+func (w *Watcher) Run(ctx context.Context, key string, handle Handler, opts ...clientv3.OpOption) {
+	opts = append(opts, clientv3.WithCreatedNotify())
+	for ctx.Err() == nil {
+		stream := w.stream.Load()
+		tagged := metadata.AppendToOutgoingContext(ctx, "locker-stream", strconv.FormatInt(stream, 10))
+		if created := w.watch(tagged, key, handle, opts); !created && ctx.Err() == nil {
+			// A stream whose auth token has expired stays open but refuses new watches.
+			w.stream.CompareAndSwap(stream, stream+1)
+		}
+		rpc.Sleep(ctx, restartDelay)
+	}
+}
+
+func (w *Watcher) watch(ctx context.Context, key string, handle Handler, opts []clientv3.OpOption) (created bool) {
+	ctx, cancel := context.WithCancel(clientv3.WithRequireLeader(ctx))
+	defer cancel()
+	for resp := range w.client.Watch(ctx, key, opts...) {
+		if resp.Err() != nil {
+			break
+		}
+		created = true
+		if handle(resp) != nil {
+			break
+		}
+	}
+	return created
+}
+
+// Signal is a wake-up that is remembered until it is received.
+type Signal chan struct{}
+
+// NewSignal returns a Signal that is not set.
+func NewSignal() Signal { return make(Signal, 1) }
+
+// Set never blocks.
+func (s Signal) Set() {
+	select {
+	case s <- struct{}{}:
+	default:
+	}
+}
+
+// Deletion sets wake whenever key, which existed at the given revision, may have been deleted
+// since. It watches in the background until ctx ends or stop is called.
+func (w *Watcher) Deletion(ctx context.Context, key string, revision int64, wake Signal) (stop func()) {
+	handle := func(resp clientv3.WatchResponse) error {
+		if resp.Created && resp.Header.Revision > revision {
+			wake.Set()
+		}
+		for _, event := range resp.Events {
+			// A member that lags can report the deletion of an earlier key of the same name.
+			if event.Kv.ModRevision > revision {
+				wake.Set()
+			}
+		}
+		return nil
+	}
+	ctx, cancel := context.WithCancel(ctx)
+	var running sync.WaitGroup
+	running.Go(func() { w.Run(ctx, key, handle, clientv3.WithFilterPut()) })
+	return func() {
+		cancel()
+		running.Wait()
+	}
+}

@@ -1,0 +1,90 @@
+package etcdbackend
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"strings"
+
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+
+	"github.com/locker/locker"
+	"github.com/locker/locker/etcdbackend/internal/rpc"
+)
+
+// Review implements [locker.Reviewer]. It reports on the size of the cluster, on one member's
+// storage and alarms, and on the user's permissions.
+func (b *Backend) Review(ctx context.Context) (findings []locker.Finding, err error) {
+	reviews := []struct {
+		topic string
+		run   func(context.Context) (locker.Finding, error)
+	}{
+		{"replicas", b.reviewMembers},
+		{"storage", b.reviewStorage},
+		{"permissions", b.reviewPermissions},
+	}
+	err = b.do(ctx, "review", "", func(ctx context.Context) error {
+		for _, review := range reviews {
+			finding, err := review.run(ctx)
+			if err != nil {
+				if errors.Is(err, locker.ErrUnavailable) || ctx.Err() != nil {
+					return err
+				}
+				finding = warning("not checked: " + err.Error())
+			}
+			finding.Topic = review.topic
+			findings = append(findings, finding)
+		}
+		return nil
+	})
+	return findings, err
+}
+
+func warning(message string) locker.Finding {
+	return locker.Finding{Severity: locker.SeverityWarning, Message: message}
+}
+
+func (b *Backend) reviewMembers(ctx context.Context) (locker.Finding, error) {
+	members, err := b.members(ctx)
+	if err != nil {
+		return locker.Finding{}, err
+	}
+	voters := 0
+	for _, m := range members {
+		if !m.IsLearner {
+			voters++
+		}
+	}
+	if voters < 3 {
+		return warning("the cluster has fewer than 3 voting members, so locks cannot be renewed " +
+			"while one is down; run 3 or 5"), nil
+	}
+	return locker.Finding{
+		Message: fmt.Sprintf("locks and tokens survive the loss of %d of %d voting members", (voters-1)/2, voters),
+	}, nil
+}
+
+func (b *Backend) reviewStorage(ctx context.Context) (locker.Finding, error) {
+	status, err := rpc.Do(ctx, b.conn, func(ctx context.Context) (*pb.StatusResponse, error) {
+		return pb.NewMaintenanceClient(b.client.ActiveConnection()).Status(ctx, &pb.StatusRequest{})
+	})
+	switch {
+	case err != nil:
+		return locker.Finding{}, err
+	case len(status.Errors) > 0:
+		return warning(fmt.Sprintf("the server reports %q; see etcdctl alarm list", strings.Join(status.Errors, "; "))), nil
+	case status.DbSizeQuota > 0 && status.DbSize > status.DbSizeQuota/10*8: // 3.5 reports no quota
+		return warning("the database has used over 80% of --quota-backend-bytes, and grants no locks " +
+			"once it is full; set --auto-compaction-retention and defragment"), nil
+	}
+	return locker.Finding{Message: fmt.Sprintf("no alarms; the database uses %.1f MB", float64(status.DbSize)/1e6)}, nil
+}
+
+func (b *Backend) reviewPermissions(ctx context.Context) (locker.Finding, error) {
+	err := b.queues.Probe(ctx)
+	if errors.Is(err, rpctypes.ErrPermissionDenied) || errors.Is(err, rpctypes.ErrUserEmpty) {
+		return warning(rpc.Explain(err).Error()), nil
+	}
+	return locker.Finding{Message: "the user can read and write under the key prefix"}, err
+}

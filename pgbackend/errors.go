@@ -56,11 +56,14 @@ func unavailable(err error) bool {
 	switch {
 	case code == wire.UnknownStatement:
 		return false
-	case errors.Is(err, wire.ErrEnded), errors.Is(err, session.ErrNoReply), errors.Is(err, session.ErrStandby):
+	case errors.Is(err, wire.ErrEnded), errors.Is(err, session.ErrNoReply):
 		return true
 	case code != "":
 		return code == wire.TooManyConnections || strings.HasPrefix(code, "57P0") ||
 			code == wire.ProtocolViolation && poolerOutage(err.Error())
+	}
+	if errors.Is(err, session.ErrStandby) || errors.Is(err, pgconn.ErrReadOnlyConnection) {
+		return true // a failover may be in progress
 	}
 	if _, ok := errors.AsType[*pgconn.ConnectError](err); !ok {
 		return false

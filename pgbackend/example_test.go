@@ -72,7 +72,7 @@ func ExampleConnectHookFunc() {
 		fmt.Println(err)
 		return
 	}
-	fetchPassword := func(context.Context) (string, error) { return config.Password, nil }
+	fetchPassword := func(ctx context.Context) (string, error) { return config.Password, ctx.Err() }
 
 	backend, err := pgbackend.New(context.Background(), config, pgbackend.Options{
 		BeforeConnect: pgbackend.ConnectHookFunc(func(ctx context.Context, c *pgx.ConnConfig) (err error) {

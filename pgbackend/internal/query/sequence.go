@@ -117,13 +117,17 @@ func (s Session) Jump(oid int64) string {
 // CatchUp moves the sequence up to the clock and above a known token, in case a restore has set
 // it back. It must follow a successful Jump.
 //
-// Other sessions may be issuing tokens, and setval must not undo that. So CatchUp runs alone, and
-// uses setval only if the sequence is known to be wrong or is a second behind, which leaves room
-// for 62,500 tokens between the read and the write. Otherwise it calls nextval up to 1,000 times.
+// Other sessions may be issuing tokens, and setval must not undo that. So only one session catches
+// up at a time. It uses setval only if the sequence is known to be wrong or is a second behind,
+// which leaves room for 62,500 tokens between the read and the write. It narrows a smaller gap
+// with up to 1,000 calls of nextval.
 func (s Session) CatchUp(oid, above int64) string {
-	return s.maintain("off") + fmt.Sprintf(`SELECT pg_advisory_xact_lock(%[2]s);
-		SELECT CASE WHEN nextval(%[1]d) <= greatest(%[3]s - 1000000, %[4]d)
-			THEN setval(%[1]d, greatest(%[3]s, %[4]d + %[5]d)) END;
-		SELECT max(nextval(%[1]d)) FROM generate_series(1, least(1000, (%[3]s - currval(%[1]d)) / %[5]d))`,
-		oid, sequenceLock("catch up", oid), now, above, step)
+	behind := fmt.Sprintf("nextval(%d) <= greatest(%s - 1000000, %d)", oid, now, above)
+	return s.maintain("off") + fmt.Sprintf(`SELECT CASE
+		WHEN NOT %[6]s THEN NULL
+		WHEN pg_advisory_xact_lock(%[2]s) IS NULL THEN NULL
+		WHEN %[6]s THEN setval(%[1]d, greatest(%[3]s, %[4]d + %[5]d)) END;
+		SELECT max(nextval(%[1]d)) FROM generate_series(1, CASE
+		WHEN pg_try_advisory_xact_lock(%[2]s) THEN least(1000, (%[3]s - nextval(%[1]d)) / %[5]d) END)`,
+		oid, sequenceLock("catch up", oid), now, above, step, behind)
 }

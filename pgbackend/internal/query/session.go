@@ -100,7 +100,7 @@ func (s Session) Reset() string {
 	return s.Ping() + "; SELECT pg_advisory_unlock_all(); UNLISTEN *; RESET ALL; DEALLOCATE ALL"
 }
 
-// Find, run on another session, returns a row as long as s has its locks.
+// Find returns a row as long as s has its locks. It runs on another session.
 func (s Session) Find() string {
 	return fmt.Sprintf("SELECT pid FROM pg_locks WHERE locktype = 'advisory' AND objsubid = 1 AND %s = %d", lockID, s)
 }

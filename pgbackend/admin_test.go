@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/locker/locker"
+	"github.com/locker/locker/internal/servertest"
 	"github.com/locker/locker/pgbackend"
 )
 
@@ -55,6 +56,7 @@ func TestInspect(t *testing.T) {
 }
 
 func TestInspectManyOfOneSession(t *testing.T) {
+	servertest.Long(t)
 	t.Parallel()
 	rawURL := shared(t)
 	l, look := open(t, rawURL), open(t, rawURL)
@@ -106,6 +108,7 @@ func TestBreakStuckHolder(t *testing.T) {
 }
 
 func TestBreakWithoutPermission(t *testing.T) {
+	servertest.Long(t)
 	t.Parallel()
 	server := start(t)
 	owner := open(t, server.URL)

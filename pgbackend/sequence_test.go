@@ -240,6 +240,7 @@ func TestLockedSequence(t *testing.T) {
 }
 
 func TestConcurrentCreation(t *testing.T) {
+	servertest.Long(t)
 	t.Parallel()
 	server := start(t)
 	for round := range 5 {

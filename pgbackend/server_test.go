@@ -161,6 +161,7 @@ func standbyOf(t testing.TB, primary *servertest.Server) *servertest.Server {
 }
 
 func TestConnectionsRunOut(t *testing.T) {
+	servertest.Long(t)
 	t.Parallel()
 	server := start(t, "-c", "max_connections=5", "-c", "superuser_reserved_connections=0", "-c", "max_wal_senders=0")
 	l := open(t, server.URL)

@@ -217,6 +217,7 @@ func TestRollingRestartAfterRestore(t *testing.T) {
 // A dump does not carry transaction IDs to the new server. The backend warns of that, and the
 // statements in the warning put tokens back in order.
 func TestTransactionIDsAfterRestore(t *testing.T) {
+	servertest.Long(t)
 	t.Parallel()
 	from, to := start(t), start(t)
 	var log bytes.Buffer

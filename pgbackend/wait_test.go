@@ -151,6 +151,7 @@ func TestLocalHandoffsYield(t *testing.T) {
 
 // Neither new keys nor new sessions add entries to pg_stat_statements.
 func TestStatStatements(t *testing.T) {
+	servertest.Long(t)
 	t.Parallel()
 	server := start(t, "-c", "shared_preload_libraries=pg_stat_statements")
 	admin, holder := direct(t, server.URL), open(t, server.URL)

@@ -98,7 +98,7 @@ func HarnessAt(tb testing.TB, server *servertest.Server, address, more string) c
 	operator := Open(tb, rawURL, locker.Config{})
 	return conformance.Harness{
 		TTL:    2 * time.Second,
-		AtOnce: 12, // each connection is a server process
+		AtOnce: 8, // with more, starting server processes on two cores takes most of a TTL
 		Open:   Opener(rawURL),
 		Small:  Opener(rawURL + "&max_conns=3"),
 		Expire: func(ctx context.Context, lease locker.Lease) error {

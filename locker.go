@@ -253,12 +253,13 @@ const (
 	EarlyFreeDisconnect EarlyFree = 1 << iota // the client's connection or session ends
 	EarlyFreeRestart                          // the server restarts or crashes
 	EarlyFreeFailover                         // another server takes over
+	EarlyFreeEviction                         // the server deletes keys when it is short of memory
 )
 
 // String lists the events: "restart, failover", or "none".
 func (e EarlyFree) String() string {
 	var names []string
-	for i, name := range []string{"disconnect", "restart", "failover"} {
+	for i, name := range []string{"disconnect", "restart", "failover", "eviction"} {
 		if e&(1<<i) != 0 {
 			names = append(names, name)
 		}

@@ -18,18 +18,19 @@ import (
 	"github.com/locker/locker/internal/servertest"
 	"github.com/locker/locker/internal/servertest/redistest"
 	"github.com/locker/locker/redisbackend"
+	"github.com/locker/locker/redisbackend/internal/topology"
 )
 
 func TestClusterURLs(t *testing.T) {
 	t.Parallel()
 	for rawURL, word := range map[string]string{
-		"redis+cluster://u:s3cret@h1,h2/1":             "a cluster has no databases but 0",
+		"redis+cluster://u:s3cret@h1,h2/1":             "a cluster has only database 0",
 		"redis+cluster:///":                            "names no servers",
-		"redis+cluster://h1?pasword=s3cret":            "known are ca, dial_timeout, pool_size, prefix, replicas",
+		"redis+cluster://h1?pasword=s3cret":            `unsupported URL parameter "pasword"`,
 		"redis+cluster://h1?ca=x":                      "write rediss+cluster://",
-		"rediss+cluster://h1?ca=/does/not/exist":       "/does/not/exist",
-		"redis+cluster://h1?replicas=-1":               "replicas must be a number from 0",
-		"redis+cluster://u:s3cret@127.0.0.1:1,[::1]:1": "no server of the cluster tells who has which keys",
+		"rediss+cluster://h1?ca=/does/not/exist":       "parameter ca: no such file",
+		"redis+cluster://h1?replicas=-1":               "replicas must be an integer of at least 0",
+		"redis+cluster://u:s3cret@127.0.0.1:1,[::1]:1": "cannot read the cluster's slots",
 	} {
 		refuses(t, rawURL, word)
 	}
@@ -38,11 +39,11 @@ func TestClusterURLs(t *testing.T) {
 func TestWrongClusters(t *testing.T) {
 	servertest.Long(t)
 	t.Parallel()
-	refuses(t, "redis+cluster://"+start(t).Addr, "the server is not one of a cluster: write redis://")
+	refuses(t, "redis+cluster://"+start(t).Addr, "the server is not part of a cluster (write redis://")
 	cluster := servertest.Cluster(t, servertest.ClusterOptions{Password: "s3cret"})
 	addr := cluster.Members[0].Addr
-	refuses(t, "redis+cluster://"+addr, "wants a password")
-	refuses(t, "redis+cluster://:s3cret2@"+addr, "refuses this user or password")
+	refuses(t, "redis+cluster://"+addr, "requires a password")
+	refuses(t, "redis+cluster://:s3cret2@"+addr, "rejected the user name or password")
 
 	alone := open(t, "redis://:s3cret@"+addr)
 	eventually(t, "somebody who uses one server of a cluster is told", func() bool {
@@ -79,8 +80,8 @@ func TestSlots(t *testing.T) {
 	cluster := servertest.Cluster(t, servertest.ClusterOptions{})
 	for _, key := range []string{"locker:{k}", "app:{invoice/42}", "{ä%7B%7D}", "locker:{" + strings.Repeat("x", 500) + "}:seen"} {
 		slot, err := cluster.SlotOf(t.Context(), key)
-		if err != nil || slot != redisbackend.SlotOf(key) {
-			t.Errorf("the slot of %q is %d, want %d (%v)", key, redisbackend.SlotOf(key), slot, err)
+		if err != nil || slot != topology.Slot(key) {
+			t.Errorf("the slot of %q is %d, want %d (%v)", key, topology.Slot(key), slot, err)
 		}
 	}
 
@@ -99,7 +100,7 @@ func TestSlots(t *testing.T) {
 		t.Errorf("without replicas EarlyFree is %v", early)
 	}
 
-	// Locks on all servers, which wake those who wait elsewhere.
+	// Locks on all servers, which wake waiters elsewhere.
 	leases := make(map[string]locker.Lease)
 	for i := range 30 {
 		key := fmt.Sprint("key ", i)
@@ -146,7 +147,7 @@ func TestSlots(t *testing.T) {
 	}
 }
 
-// A primary that hangs holds up nothing but its own locks.
+// A hung primary delays only its own locks.
 func TestClusterHungServer(t *testing.T) {
 	servertest.Long(t)
 	t.Parallel()
@@ -155,7 +156,7 @@ func TestClusterHungServer(t *testing.T) {
 	leases := make(map[int][]locker.Lease)
 	for i := range 60 {
 		lease := acquire(t, l, request(fmt.Sprint(i)))
-		owner := redisbackend.SlotOf("locker:{"+lease.Key+"}") * 3 / 16384
+		owner := topology.Slot("locker:{"+lease.Key+"}") * 3 / 16384
 		leases[owner] = append(leases[owner], lease)
 	}
 	if err := cluster.Members[1].Pause(t.Context()); err != nil {
@@ -176,7 +177,7 @@ func TestClusterHungServer(t *testing.T) {
 		}
 	}
 	all.Wait()
-	slot := redisbackend.SlotOf("locker:{" + leases[1][0].Key + "}")
+	slot := topology.Slot("locker:{" + leases[1][0].Key + "}")
 	if owner, err := cluster.Owner(t.Context(), slot); err != nil || owner != 4 {
 		t.Fatalf("the slots are those of member %d: %v", owner, err)
 	}
@@ -191,14 +192,14 @@ func TestClusterHungServer(t *testing.T) {
 	}
 }
 
-// Nobody sees that slots are being moved.
+// Locks keep working while their slot migrates.
 func TestClusterResharding(t *testing.T) {
 	servertest.Long(t)
 	t.Parallel()
 	cluster := servertest.Cluster(t, servertest.ClusterOptions{})
 	l, other := open(t, cluster.URL), open(t, cluster.URL)
 	const key = "k"
-	slot := redisbackend.SlotOf("locker:{" + key + "}")
+	slot := topology.Slot("locker:{" + key + "}")
 	fresh := sameSlot(slot, 12) // locks in the same slot, that are new in each phase
 	held := acquire(t, l, request(key))
 	waiting := wait(t.Context(), t, other, request(key), 1)
@@ -221,6 +222,7 @@ func TestClusterResharding(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+	unmoved := acquire(t, l, request(fresh[11]))
 	next := 2
 	works := func(phase string) {
 		t.Helper()
@@ -257,12 +259,13 @@ func TestClusterResharding(t *testing.T) {
 		t.Fatal(err)
 	}
 	works("nothing is moved yet")
-	// The state first, without the queue: those who wait must not begin another one on the other side.
+	release(t, l, unmoved)
+	// The state first, without the queue: waiters must not begin another one on the other side.
 	if err := resharding.Move(t.Context(), "locker:{"+key+"}", "locker:{"+fresh[0]+"}"); err != nil {
 		t.Fatal(err)
 	}
 	works("the locks are moved, and their queues are not")
-	rest(t.Context(), 2*time.Second) // those who wait have polled
+	rest(t.Context(), 2*time.Second) // waiters have polled
 	// What is released in between is handed over in the end.
 	release(t, l, queued)
 	if err := resharding.Finish(t.Context()); err != nil {
@@ -288,17 +291,17 @@ func TestClusterResharding(t *testing.T) {
 	acquire(t, l, try(fresh[0]))
 }
 
-// sameSlot makes names of locks in a slot.
+// sameSlot returns n lock names in the given slot.
 func sameSlot(slot, n int) (keys []string) {
 	for i := 0; len(keys) < n; i++ {
-		if key := fmt.Sprint("same", i); redisbackend.SlotOf("locker:{"+key+"}") == slot {
+		if key := fmt.Sprint("same", i); topology.Slot("locker:{"+key+"}") == slot {
 			keys = append(keys, key)
 		}
 	}
 	return keys
 }
 
-// A replica takes over from a primary that was killed. Locks that it had confirmed stay held, and those who wait go on waiting.
+// A replica replaces a killed primary. Confirmed locks stay held, and waiters keep waiting.
 func TestClusterFailover(t *testing.T) {
 	servertest.Long(t)
 	t.Parallel()
@@ -317,7 +320,7 @@ func TestClusterFailover(t *testing.T) {
 				t.Fatal(err)
 			}
 			waiting := wait(t.Context(), t, other, request("k"), 1)
-			slot := redisbackend.SlotOf("locker:{k}")
+			slot := topology.Slot("locker:{k}")
 			owner, err := cluster.Owner(t.Context(), slot)
 			if err != nil {
 				t.Fatal(err)
@@ -360,8 +363,8 @@ func TestClusterFailover(t *testing.T) {
 	}
 }
 
-// A holder that still reaches a primary which was cut off from all other servers. With the replica's confirmation demanded it is told
-// before another is granted the lock, else by its deadline: such a primary stops by itself.
+// The holder still reaches a partitioned primary. With a required replica, it loses the lock before
+// another client acquires it. Otherwise it loses it once the primary stops by itself.
 func TestClusterIsolatedPrimary(t *testing.T) {
 	servertest.Long(t)
 	t.Parallel()
@@ -370,7 +373,7 @@ func TestClusterIsolatedPrimary(t *testing.T) {
 			t.Parallel()
 			const ttl = 2 * time.Second
 			cluster := servertest.Cluster(t, servertest.ClusterOptions{})
-			slot := redisbackend.SlotOf("locker:{k}")
+			slot := topology.Slot("locker:{k}")
 			owner, err := cluster.Owner(t.Context(), slot)
 			if err != nil {
 				t.Fatal(err)

@@ -29,13 +29,13 @@ func TestMain(m *testing.M) {
 // exampleAddr is where the examples find a Redis.
 var exampleAddr func() string
 
-// TestRedisConformance runs on the server that LOCKER_TEST_REDIS names, else on a private one, which the suite also hurts.
+// TestRedisConformance uses the server in LOCKER_TEST_REDIS, or a private one with injected faults.
 func TestRedisConformance(t *testing.T) {
 	t.Parallel()
 	conformance.Run(t, redistest.Harness(t, servertest.Redis(t, servertest.RedisOptions{})))
 }
 
-// TestClientConformance runs on a client that was handed in.
+// TestClientConformance runs on the application's own go-redis client.
 func TestClientConformance(t *testing.T) {
 	servertest.Long(t)
 	t.Parallel()

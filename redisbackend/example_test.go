@@ -12,8 +12,7 @@ import (
 	"github.com/locker/locker/redisbackend"
 )
 
-// A program that has a Redis client already gives it to New. Programs that do not can say
-// locker.Open(ctx, "redis://host:6379") instead.
+// Pass an existing go-redis client to New. Without one, use locker.Open(ctx, "redis://host:6379").
 func ExampleNew() {
 	ctx := context.Background()
 	redisClient := redis.NewClient(&redis.Options{Addr: exampleAddr()})
@@ -42,8 +41,8 @@ func ExampleNew() {
 	// error: <nil>
 }
 
-// The primary that Sentinels watch, without a URL. Both replicas must confirm each grant, so that a failover is told before
-// another is granted the lock. A URL for the same is redis+sentinel://sentinel1,sentinel2,sentinel3/mymaster?replicas=2.
+// Both replicas must confirm each grant, so a failover cannot free a held lock. The equivalent URL
+// is redis+sentinel://sentinel1,sentinel2,sentinel3/mymaster?replicas=2.
 func ExampleNew_sentinel() {
 	ctx := context.Background()
 	redisClient := redis.NewFailoverClient(&redis.FailoverOptions{
@@ -59,7 +58,7 @@ func ExampleNew_sentinel() {
 	defer backend.Close()
 }
 
-// A cluster, without a URL. A URL for the same is redis+cluster://host1,host2,host3.
+// The equivalent URL is redis+cluster://host1,host2,host3.
 func ExampleNew_cluster() {
 	ctx := context.Background()
 	redisClient := redis.NewClusterClient(&redis.ClusterOptions{Addrs: []string{"host1:6379", "host2:6379", "host3:6379"}})
@@ -72,7 +71,7 @@ func ExampleNew_cluster() {
 	defer backend.Close()
 }
 
-// A writer that lost its lock without noticing is refused by the value itself, also if its successor has only read it so far.
+// A writer that has lost its lock is refused, even if its successor has only read the value.
 func ExampleGuard() {
 	ctx := context.Background()
 	redisClient := redis.NewClient(&redis.Options{Addr: exampleAddr()})
@@ -97,7 +96,7 @@ func ExampleGuard() {
 	// 75 1001 <nil>
 }
 
-// An operator sees who holds what, and takes a lock away from a holder that is stuck.
+// An operator lists the locks and breaks one whose holder is stuck.
 func ExampleBackend_Break() {
 	ctx := context.Background()
 	client, err := locker.Open(ctx, "redis://"+exampleAddr()+"?prefix=operator:", locker.WithHolder("worker 7"))
@@ -134,7 +133,7 @@ func ExampleBackend_Break() {
 	// lost: true
 }
 
-// A program that uses each key once lets the server forget it soon, instead of within two days.
+// A program that uses each key once can free the server's memory before the retention ends.
 func ExampleBackend_Forget() {
 	ctx := context.Background()
 	client, err := locker.Open(ctx, "redis://"+exampleAddr()+"?prefix=once:")
@@ -147,4 +146,27 @@ func ExampleBackend_Forget() {
 	backend, _ := locker.As[*redisbackend.Backend](client.Locker())
 	fmt.Println(err, backend.Forget(ctx, "upload/9f3c"))
 	// Output: <nil> <nil>
+}
+
+// Review reports the server settings that weaken locks.
+func ExampleBackend_Review() {
+	ctx := context.Background()
+	l, err := locker.OpenLocker(ctx, "redis://"+exampleAddr(), locker.Config{})
+	if err != nil {
+		fmt.Println(err)
+		return
+	}
+	defer l.Close()
+	reviewer, _ := locker.As[locker.Reviewer](l)
+	findings, err := reviewer.Review(ctx)
+	for _, finding := range findings {
+		fmt.Println(finding.Topic, finding.Severity)
+	}
+	fmt.Println("error:", err)
+	// Output:
+	// eviction ok
+	// persistence warning
+	// permissions ok
+	// replicas ok
+	// error: <nil>
 }

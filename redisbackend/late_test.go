@@ -17,8 +17,8 @@ import (
 	"github.com/locker/locker/redisbackend"
 )
 
-// twoLinks opens a Backend whose new connections go over the second link from the moment that the returned function is
-// called, so that requests which the first one holds can land late while the Backend works on.
+// twoLinks opens a Backend whose new connections use a second network after useSecond is called.
+// Requests held by the first network can then arrive late.
 func twoLinks(t *testing.T, server *servertest.Server) (b *redisbackend.Backend, first *conformance.Network, useSecond func()) {
 	t.Helper()
 	first, second := conformance.NewNetwork(), conformance.NewNetwork()
@@ -33,7 +33,7 @@ func twoLinks(t *testing.T, server *servertest.Server) (b *redisbackend.Backend,
 	return b, first, func() { switched.Store(true) }
 }
 
-// land delivers what the link holds, and waits until the server has dealt with it.
+// land delivers the held requests and waits until the server has processed them.
 func land(t *testing.T, link *conformance.Network) {
 	t.Helper()
 	if err := link.Land(t.Context()); err != nil {
@@ -41,7 +41,7 @@ func land(t *testing.T, link *conformance.Network) {
 	}
 }
 
-// A poll that hung is sent again, and one copy is granted. When the lease has expired the other copy lands.
+// A hung poll is retried and granted. The first copy arrives after the lease has expired.
 func TestLateCopyAfterTheLeaseExpired(t *testing.T) {
 	t.Parallel()
 	server := start(t)
@@ -88,7 +88,7 @@ func TestLateCopyAfterTheLeaseExpired(t *testing.T) {
 	}
 }
 
-// A request is made once more under its old ID because the first call failed; the first one lands after the release.
+// A failed request is retried with the same ID. The first copy arrives after the release.
 func TestLateCopyOfARepeatedRequest(t *testing.T) {
 	t.Parallel()
 	server := start(t)
@@ -118,25 +118,19 @@ func TestLateCopyOfARepeatedRequest(t *testing.T) {
 	}
 }
 
-// A request that only asks is sent again, because its link is slow, and refused. The first copy lands when the lock is free.
+// A NoWait request times out, and its retry is refused. The first copy arrives when the lock is
+// free.
 func TestLateCopyOfARefusedRequest(t *testing.T) {
 	t.Parallel()
 	server := start(t)
 	b, link, useSecond := twoLinks(t, server)
 	other := open(t, server.URL)
 	held := acquire(t, other, request("k"))
-	eventually(t, "the link is known to be quick, so that it is given up soon", func() bool {
-		began := time.Now()
-		if _, err := b.Inspect(t.Context(), "k"); err != nil {
-			t.Fatal(err)
-		}
-		return time.Since(began) < 5*time.Millisecond
-	})
 	link.Hold()
 	useSecond()
 	req := try("k")
 	_, err := b.Acquire(t.Context(), req)
-	if _, plain := err.(*locker.HeldError); plain || !errors.Is(err, locker.ErrHeld) { //nolint:errorlint // who gets a plain one does not clean up
+	if _, plain := err.(*locker.HeldError); plain || !errors.Is(err, locker.ErrHeld) { //nolint:errorlint // callers do not withdraw after a plain one
 		t.Fatalf("an Acquire of a lock that is held: %v", err)
 	}
 	release(t, b, cleanUp(req))
@@ -147,7 +141,7 @@ func TestLateCopyOfARefusedRequest(t *testing.T) {
 	}
 }
 
-// What withdraws a request is remembered for longer than the system goes on sending what was lost, whoever has the lock then.
+// A withdrawal's tombstone outlasts TCP retransmission, whoever holds the lock next.
 func TestWithdrawalsAreRemembered(t *testing.T) {
 	t.Parallel()
 	server := start(t)
@@ -176,7 +170,8 @@ func TestWithdrawalsAreRemembered(t *testing.T) {
 	}
 }
 
-// retrying opens a Backend on a client that repeats requests by itself, and tells nobody. Its first connection holds all requests.
+// retrying opens a Backend on a client that retries silently. Its first connection holds all
+// requests.
 func retrying(t *testing.T, server *servertest.Server) (b *redisbackend.Backend, first *conformance.Network) {
 	t.Helper()
 	first, second := conformance.NewNetwork(), conformance.NewNetwork()
@@ -197,6 +192,7 @@ func retrying(t *testing.T, server *servertest.Server) (b *redisbackend.Backend,
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { _ = b.Close() })
+	waiters(t, b, "k") // makes the first connection
 	first.Hold()
 	switched.Store(true)
 	return b, first
@@ -215,7 +211,7 @@ func TestLateCopyByAClientThatRetries(t *testing.T) {
 	}
 }
 
-// The second copy is refused: whoever made the request must know that there may be a first.
+// The retry is refused, and the caller must learn that the first copy may still arrive.
 func TestRefusedCopyByAClientThatRetries(t *testing.T) {
 	t.Parallel()
 	server := start(t)
@@ -306,7 +302,7 @@ func TestExtendRefusesTTLsThatNoLeaseHas(t *testing.T) {
 	}
 }
 
-// The connections have died, and nobody was told. Others can be made.
+// The pooled connections have died silently, but new ones work.
 func TestAcquireOverDeadConnections(t *testing.T) {
 	t.Parallel()
 	b, link, useSecond := twoLinks(t, start(t))
@@ -321,7 +317,8 @@ func TestAcquireOverDeadConnections(t *testing.T) {
 	}
 }
 
-// A pool of two connections leaves one for requests. Should it die, the next heartbeat need not wait until the first is over.
+// A pool of two has one connection for scripts. If it dies, the next renewal does not wait for the
+// first one's deadline.
 func TestExtendOverADeadConnection(t *testing.T) {
 	servertest.Long(t)
 	t.Parallel()
@@ -346,7 +343,7 @@ func TestExtendOverADeadConnection(t *testing.T) {
 	t.Logf("the first one: %v", <-first)
 }
 
-// Whoever breaks a lock and is told that it was not held must be able to rely on it.
+// Break must not return ErrLost for a lock that it broke itself.
 func TestBreakByAClientThatRetries(t *testing.T) {
 	t.Parallel()
 	server := start(t)
@@ -364,7 +361,7 @@ func TestBreakByAClientThatRetries(t *testing.T) {
 		t.Fatal(err)
 	}
 	swallowed := link.SwallowReply()
-	err = b.Break(t.Context(), locker.Holding{Key: "k", Token: lease.Token})
+	err = b.Break(t.Context(), locker.Holding{Key: "k", ID: lease.ID, Token: lease.Token})
 	<-swallowed
 	if err == nil || errors.Is(err, locker.ErrLost) {
 		t.Errorf("Break, whose first answer was lost: %v, want an error that leaves it open", err)

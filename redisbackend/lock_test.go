@@ -133,8 +133,7 @@ func TestReleaseOutcomes(t *testing.T) {
 	}
 }
 
-// A client library that repeats a release whose answer was lost must not make a loss of it, whoever has got the lock
-// in between.
+// A release that is retried after a lost reply succeeds, even if the lock has a new holder.
 func TestLostAnswerOfARelease(t *testing.T) {
 	t.Parallel()
 	server := start(t)
@@ -231,7 +230,7 @@ func TestBreakTellsTheHolder(t *testing.T) {
 	}
 }
 
-// A message that was missed while nobody listened is made up for when the subscription begins again.
+// A loss that was missed without a subscription is reported after resubscribing.
 func TestBreakWhileNobodyListens(t *testing.T) {
 	t.Parallel()
 	server := start(t)
@@ -267,7 +266,7 @@ func TestBreakWhileNobodyListens(t *testing.T) {
 	}
 }
 
-// subscribed waits until as many Backends listen.
+// subscribed waits until n Backends have subscribed.
 func subscribed(t *testing.T, addr string, n int) {
 	t.Helper()
 	client := redis.NewClient(&redis.Options{Addr: addr})
@@ -330,7 +329,7 @@ func TestTokens(t *testing.T) {
 		t.Errorf("the counter is forgotten in %v, before the clock has reached the token", ttl)
 	}
 
-	// Without memory, and without persistence, the clock makes the next token.
+	// After a loss of all data, the clock makes the next token.
 	before := acquire(t, l, request("wiped"))
 	if err := server.Wipe(t.Context()); err != nil {
 		t.Fatal(err)
@@ -358,13 +357,13 @@ func TestStateOutlivesTheLease(t *testing.T) {
 		if _, err := l.Extend(t.Context(), lease); err != nil && !over(err) {
 			t.Fatal(err)
 		}
-		if left := admin.TTL(t.Context(), "locker:{k}").Val(); left < ttl+24*time.Hour-time.Minute {
+		if left := admin.TTL(t.Context(), "locker:{k}").Val(); left < ttl+redisbackend.DefaultRetention-time.Minute {
 			t.Errorf("with a TTL of %v the state is forgotten in %v", ttl, left)
 		}
 		if err := l.Release(t.Context(), lease); err != nil && !over(err) {
 			t.Fatal(err)
 		}
-		if left := admin.TTL(t.Context(), "locker:{k}").Val(); left < 24*time.Hour-time.Minute {
+		if left := admin.TTL(t.Context(), "locker:{k}").Val(); left < redisbackend.DefaultRetention-time.Minute {
 			t.Errorf("after the release the state is forgotten in %v", left)
 		}
 	}

@@ -50,7 +50,7 @@ func TestWaitersAreServedInOrder(t *testing.T) {
 	}
 }
 
-// Clients that take a lock in turn: each turn costs a request that waits, one that is granted, and a release, however many there are.
+// A turn costs about three scripts (queue, grant, release), however many clients wait.
 func TestTurnsCostFewRequests(t *testing.T) {
 	servertest.Long(t)
 	t.Parallel()
@@ -104,23 +104,7 @@ func passOn(t *testing.T, rawURL string, goroutines, turns int) {
 	all.Wait()
 }
 
-// TestPassingIsOneRequest: goroutines of one program pass a lock on with hardly more than one request for a release and an acquire. It runs
-// alone, and three times if need be: where answers are late the two are not made together.
-func TestPassingIsOneRequest(t *testing.T) {
-	server := start(t)
-	const goroutines, turns = 8, 200
-	var each [3]float64
-	for i := range each {
-		before := scriptCalls(t, server)
-		passOn(t, server.URL, goroutines, turns)
-		if each[i] = float64(scriptCalls(t, server)-before) / (goroutines * turns); each[i] < 1.7 {
-			return
-		}
-	}
-	t.Errorf("a turn costs %.2f requests, want nearly one", each)
-}
-
-// scriptCalls counts the scripts that a server was asked for.
+// scriptCalls returns the server's count of EVALSHA calls.
 func scriptCalls(t *testing.T, server *servertest.Server) (calls int) {
 	t.Helper()
 	_, stat, _ := strings.Cut(direct(t, server).Info(t.Context(), "commandstats").Val(), "cmdstat_evalsha:calls=")
@@ -157,7 +141,7 @@ func TestNewcomersDoNotOvertake(t *testing.T) {
 	granted(t, waiting, 2*time.Second)
 }
 
-// Inspect counts those who wait, and neither the dead nor what the queue notes of its own.
+// Inspect counts live waiters, but not dead ones or the queue's own marker.
 func TestInspectCountsTheLiving(t *testing.T) {
 	t.Parallel()
 	server := start(t)
@@ -183,7 +167,7 @@ func TestInspectCountsTheLiving(t *testing.T) {
 	}
 }
 
-// woken is how late a waiter may be that was woken, on a busy machine. One that was not comes by itself after more than a second.
+// woken bounds a wake-up on a busy machine. Polling takes over a second.
 const woken = 700 * time.Millisecond
 
 func TestWithdrawalWakesTheNext(t *testing.T) {
@@ -209,89 +193,24 @@ func TestWithdrawalWakesTheNext(t *testing.T) {
 	}
 }
 
-// Another Locker withdraws a request, that of a program which has ended, say.
+// One Locker withdraws another's request.
 func TestWithdrawalByAnother(t *testing.T) {
 	t.Parallel()
 	server := start(t)
 	holder, waiter := open(t, server.URL), open(t, server.URL)
-	for _, leaving := range []locker.Request{request("k"), modest("k")} {
-		held := acquire(t, holder, request("k"))
-		waiting := wait(t.Context(), t, waiter, leaving, 1)
-		release(t, holder, cleanUp(leaving))
-		release(t, holder, held)
-		if a := <-waiting; a.err == nil {
-			t.Errorf("a request that was withdrawn is granted: %+v", a.lease)
-		}
-		next := request("k")
-		release(t, holder, granted(t, wait(t.Context(), t, holder, next, 0), holder.Capabilities().Fallback).lease)
-	}
-}
-
-// A release gives the lock to the first who waits, if that is content with a short TTL: he has it without asking.
-func TestReleaseHandsOver(t *testing.T) {
-	t.Parallel()
-	server := start(t)
-	holder, waiter := open(t, server.URL), open(t, server.URL)
-	var held locker.Lease
-	var req locker.Request
-	var before time.Time
-	var a answer
-	for tries := 0; ; tries++ { // now and then the waiter polls at this very moment
-		held, req = acquire(t, holder, request("k")), modest("k")
-		req.Holder = "next in line"
-		waiting := wait(t.Context(), t, waiter, req, 1)
-		subscribed(t, server.Addr, 2)
-		time.Sleep(100 * time.Millisecond) // it polls once more when it has subscribed
-		earlier := scriptCalls(t, server)
-		before = time.Now()
-		release(t, holder, held)
-		a = granted(t, waiting, woken)
-		calls := scriptCalls(t, server) - earlier
-		if calls == 1 {
-			break
-		}
-		if release(t, waiter, a.lease); tries == 3 {
-			t.Fatalf("a release and the next grant took %d calls, want 1", calls)
-		}
-	}
-	if a.lease.TTL > 2*time.Second || a.lease.TTL < req.FirstTTL || a.lease.Start.Before(before.Add(-woken)) || a.lease.Start.After(a.at) || a.lease.Token <= held.Token {
-		t.Errorf("after a release at %v the next has %+v at %v", before, a.lease, a.at)
-	}
-	release(t, holder, held) // a repetition does no harm
-	a.lease.TTL = long
-	lease, err := waiter.Extend(t.Context(), a.lease)
-	if err != nil {
-		t.Fatal(err)
-	}
-	if h, err := holder.Inspect(t.Context(), "k"); err != nil || h.ID != req.ID || h.Holder != req.Holder || h.Token != lease.Token || h.Remaining < long/2 {
-		t.Errorf("after an Extend the server says %+v, %v", h, err)
-	}
-	release(t, waiter, lease)
-	release(t, holder, acquire(t, holder, try("k")))
-}
-
-// Who is cut off when a release gives him the lock, and comes back when that is over, waits again.
-func TestGiftThatIsNotSeen(t *testing.T) {
-	t.Parallel()
-	server := start(t)
-	net := conformance.NewNetwork()
-	defer net.Close()
-	holder, waiter := open(t, server.URL), openConfig(t, server.URL, locker.Config{Dial: net.DialContext})
+	leaving := request("k")
 	held := acquire(t, holder, request("k"))
-	waiting := wait(t.Context(), t, waiter, modest("k"), 1)
-	subscribed(t, server.Addr, 2)
-	net.Cut()
+	waiting := wait(t.Context(), t, waiter, leaving, 1)
+	release(t, holder, cleanUp(leaving))
 	release(t, holder, held)
-	if h, err := holder.Inspect(t.Context(), "k"); err != nil || h.Token <= held.Token {
-		t.Errorf("the lock was not given to the one who waits: %+v, %v", h, err)
+	if a := <-waiting; a.err == nil {
+		t.Errorf("a request that was withdrawn is granted: %+v", a.lease)
 	}
-	eventually(t, "the lock is free", func() bool { h, err := holder.Inspect(t.Context(), "k"); return err == nil && h.Token == 0 })
-	net.Reset()
-	net.Heal()
-	granted(t, waiting, waiter.Capabilities().Fallback+time.Second)
+	next := request("k")
+	release(t, holder, granted(t, wait(t.Context(), t, holder, next, 0), holder.Capabilities().Fallback).lease)
 }
 
-// The first leaves while the lock is held: the release wakes the one who is first then.
+// The first waiter leaves while the lock is held, so the release wakes the second.
 func TestWithdrawalOfTheFirst(t *testing.T) {
 	t.Parallel()
 	server := start(t)
@@ -332,7 +251,7 @@ func deaf(t *testing.T, server *servertest.Server) *redisbackend.Backend {
 	return openConfig(t, server.URL, locker.Config{Dial: deafLink(t).DialContext})
 }
 
-// deafLink is a link that carries everything but subscriptions, until it is healed.
+// deafLink returns a network that drops subscriptions until it is healed.
 func deafLink(t *testing.T) *conformance.Network {
 	net := conformance.NewNetwork()
 	t.Cleanup(func() { _ = net.Close() })
@@ -356,7 +275,7 @@ func TestLostWakeUp(t *testing.T) {
 	granted(t, waiting, waiter.Capabilities().Fallback)
 }
 
-// Those who come later pass a waiter that is not heard in its turn, but not again and again.
+// A waiter that misses its wake-ups may be overtaken, but does not starve.
 func TestLostWakeUpsAmongNewcomers(t *testing.T) {
 	servertest.Long(t)
 	t.Parallel()
@@ -407,8 +326,7 @@ func TestDeadWaiters(t *testing.T) {
 	release(t, holder, acquire(t, holder, try("k")))
 }
 
-// A waiter that dies while the lock is kept free for others holds nobody up either.
-// Each of those who wait gives up before it could find out that the first is dead. Together they do.
+// Each waiter gives up before it could find out that the first is dead. Together they get past it.
 func TestImpatientWaitersPassADeadOne(t *testing.T) {
 	t.Parallel()
 	server := start(t)
@@ -479,7 +397,7 @@ func TestDeletedStateKeepsTheQueue(t *testing.T) {
 	granted(t, two, 3*time.Second)
 }
 
-// A waiter that died before the clock was set back seems to have polled in the future, and the lock to become free there.
+// After the clock is set back, a dead waiter's last poll and the release both lie in the future.
 func TestClockSetBack(t *testing.T) {
 	t.Parallel()
 	server := start(t)
@@ -502,7 +420,7 @@ func TestClockSetBack(t *testing.T) {
 	granted(t, waiting, holder.Capabilities().Fallback+time.Second)
 }
 
-// Who comes after the clock was set back stands behind those who came before.
+// A waiter that arrives after the clock was set back still queues last.
 func TestOrderWhenTheClockIsSetBack(t *testing.T) {
 	t.Parallel()
 	server := start(t)
@@ -550,7 +468,7 @@ func TestWaitersAreQuiet(t *testing.T) {
 	}
 }
 
-// commands counts what clients have asked the server for; what scripts call is in addition.
+// commands counts the commands from clients, without those that scripts run.
 func commands(t *testing.T, admin *redis.Client) (n int) {
 	t.Helper()
 	for line := range strings.Lines(admin.Info(t.Context(), "commandstats").Val()) {
@@ -604,5 +522,20 @@ func TestWaitEndsWithTheServer(t *testing.T) {
 	}
 	if err := server.Resume(t.Context()); err != nil {
 		t.Fatal(err)
+	}
+}
+
+func TestHandoffGrantsTheFullTTL(t *testing.T) {
+	t.Parallel()
+	server := start(t)
+	l, req := open(t, server.URL), request("k")
+	req.FirstTTL = 500 * time.Millisecond //nolint:staticcheck // existing callers may still set it
+	held := acquire(t, l, request("k"))
+	next := wait(t.Context(), t, l, req, 1)
+	subscribed(t, server.Addr, 1)
+	release(t, l, held)
+	lease := granted(t, next, 5*time.Second).lease
+	if h, err := l.Inspect(t.Context(), "k"); lease.TTL != long || h.Remaining < long/2 {
+		t.Errorf("the lease has a TTL of %v, and %v remain (%v); want %v", lease.TTL, h.Remaining, err, long)
 	}
 }

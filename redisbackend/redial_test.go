@@ -14,7 +14,7 @@ import (
 	"github.com/locker/locker/redisbackend"
 )
 
-// refusable is a way to servers that can be refused.
+// refusable is a dialer that can refuse connections.
 type refusable struct {
 	mu      sync.Mutex
 	refuses bool
@@ -36,7 +36,7 @@ func (r *refusable) dial(ctx context.Context, network, addr string) (net.Conn, e
 	return conn, nil
 }
 
-// refuse ends all connections, and lets none be made or, with false, all.
+// refuse closes all connections and sets whether new ones are refused.
 func (r *refusable) refuse(refuses bool) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -47,7 +47,7 @@ func (r *refusable) refuse(refuses bool) {
 	r.open = nil
 }
 
-// Servers that are back are of use at once, however often they could not be reached.
+// A server is used as soon as it is back, however many dials have failed.
 func TestServersAreBack(t *testing.T) {
 	servertest.Long(t)
 	t.Parallel()

@@ -17,7 +17,7 @@ import (
 // long is a TTL that does not end while a test runs.
 const long = time.Minute
 
-// start starts a server. A private one may be hurt.
+// start starts a private server.
 func start(t testing.TB, args ...string) *servertest.Server {
 	t.Helper()
 	return servertest.Redis(t, servertest.RedisOptions{Private: true, Args: args})
@@ -34,7 +34,7 @@ func openConfig(t testing.TB, rawURL string, cfg locker.Config) *redisbackend.Ba
 	return redistest.Open(t, rawURL, cfg)
 }
 
-// direct is a client without this package, to look behind it.
+// direct returns a plain go-redis client.
 func direct(t testing.TB, server *servertest.Server) *redis.Client {
 	t.Helper()
 	return redistest.Direct(t, server)
@@ -42,13 +42,6 @@ func direct(t testing.TB, server *servertest.Server) *redis.Client {
 
 func request(key string) locker.Request {
 	return locker.Request{Key: key, ID: uuid.NewString(), TTL: long}
-}
-
-// modest is a request that a release may give the lock.
-func modest(key string) locker.Request {
-	req := request(key)
-	req.FirstTTL = 500 * time.Millisecond
-	return req
 }
 
 func try(key string) locker.Request {
@@ -88,7 +81,7 @@ type answer struct {
 	at    time.Time
 }
 
-// wait acquires in the background, and returns when the request stands in the queue as the n-th.
+// wait starts an Acquire in the background and returns when the queue has n waiters.
 func wait(ctx context.Context, t testing.TB, l *redisbackend.Backend, req locker.Request, n int) <-chan answer {
 	t.Helper()
 	answered := make(chan answer, 1)

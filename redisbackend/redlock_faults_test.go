@@ -19,14 +19,13 @@ import (
 
 var faultsTime = flag.Duration("faults", 8*time.Second, "how long TestRedlockFaults goes on")
 
-// belief is the time in which a client believed that it had a lock.
+// belief is the interval in which a client considered its lock valid.
 type belief struct {
 	token      uint64
 	began, end time.Time
 }
 
-// TestRedlockFaults kills or stops a random minority every second, and takes one server's memory away per quarantine, while
-// eight clients lock and write through a guard.
+// TestRedlockFaults runs eight clients that write through a guard while minorities fail.
 func TestRedlockFaults(t *testing.T) {
 	servertest.Long(t)
 	t.Parallel()
@@ -56,7 +55,7 @@ func TestRedlockFaults(t *testing.T) {
 				k := rand.IntN(keys)
 				lock, err := client.Acquire(ctx, fmt.Sprint(k))
 				if err != nil {
-					continue // with most servers out of reach for a moment
+					continue // with a majority unreachable for a moment
 				}
 				b := belief{token: lock.Token(), began: time.Now()}
 				hold := rand.N(60 * time.Millisecond)
@@ -108,8 +107,8 @@ func TestRedlockFaults(t *testing.T) {
 	t.Logf("%d locks, %d of them lost", grants.Load(), lost.Load())
 }
 
-// hurt kills or stops one or two servers at a time for most of a second, and takes the memory of one away per quarantine. No
-// more than a minority is out of votes at a time.
+// hurt kills or pauses one or two servers each second, and wipes one per quarantine. A majority can
+// always vote.
 func hurt(ctx context.Context, t *testing.T, group *servertest.RedisGroup, quarantine time.Duration) {
 	always := context.WithoutCancel(ctx)
 	do := func(err error) {

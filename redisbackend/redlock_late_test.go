@@ -15,8 +15,7 @@ import (
 	"github.com/locker/locker/redisbackend"
 )
 
-// Servers that hung find requests on their connections when they go on, also those of locks that were released meanwhile. They vote for
-// nobody then.
+// Servers that resume after a hang must not keep votes for locks that were released meanwhile.
 func TestRedlockAfterAHang(t *testing.T) {
 	servertest.Long(t)
 	t.Parallel()
@@ -62,7 +61,7 @@ func TestRedlockAfterAHang(t *testing.T) {
 	}
 }
 
-// stalling is a link on which requests are late, and no connection is made meanwhile.
+// stalling is a network that delays requests and new connections.
 type stalling struct {
 	mu    sync.Mutex
 	stall chan struct{} // nil: it works
@@ -110,7 +109,7 @@ func (c stalled) Close() error { // comes late, too
 	return nil
 }
 
-// A release needs a new connection, and the link lets none be made until the request for the vote has arrived.
+// A release needs a new connection, which it gets only after the vote request has arrived.
 func TestRedlockReleaseOverABadLink(t *testing.T) {
 	servertest.Long(t)
 	t.Parallel()
@@ -152,7 +151,7 @@ func TestRedlockReleaseOverABadLink(t *testing.T) {
 	}
 }
 
-// Who loses the lock before the servers' messages can reach him is told as soon as they can.
+// A loss that precedes the subscription is reported once the subscription works.
 func TestRedlockTellsOfALossBeforeTheSubscription(t *testing.T) {
 	servertest.Long(t)
 	t.Parallel()

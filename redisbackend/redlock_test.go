@@ -17,7 +17,7 @@ import (
 	"github.com/locker/locker/redisbackend"
 )
 
-// redlock opens a Redlock on servers that have been in use for long.
+// redlock opens a Redlock on servers whose quarantine is over.
 func redlock(t testing.TB, group *servertest.RedisGroup, params string) locker.Locker {
 	t.Helper()
 	redistest.Remember(t, group, redisbackend.DefaultPrefix)
@@ -51,22 +51,22 @@ func TestRedlockRefusesWrongServers(t *testing.T) {
 	replica := start(t, "--replicaof", strings.ReplaceAll(addr(0), ":", " "))
 	_, port, _ := strings.Cut(addr(0), ":")
 	for name, c := range map[string]struct{ url, want string }{
-		"one":                 {"redlock://h1", "write redis:// for it, or name 3, 5 or 7"},
+		"one":                 {"redlock://h1", "for one server, write redis://"},
 		"none":                {"redlock://", "names no servers"},
-		"two":                 {"redlock://h1,h2", "2 servers tolerate no more failures than 1 do: name 3, 5 or 7"},
-		"four":                {"redlock://h1,h2,h3,h4", "4 servers tolerate no more failures than 3 do: name 3, 5 or 7"},
-		"nine":                {"redlock://a,b,c,d,e,f,g,h,i", "name 3, 5 or 7"},
+		"two":                 {"redlock://h1,h2", "need 3, 5 or 7 servers, not 2"},
+		"four":                {"redlock://h1,h2,h3,h4", "need 3, 5 or 7 servers, not 4"},
+		"nine":                {"redlock://a,b,c,d,e,f,g,h,i", "need 3, 5 or 7"},
 		"twice":               {"redlock://h1,h2:6379,h2", "the server h2:6379 is named twice"},
 		"the same, otherwise": {"redlock://" + addr(0) + "," + addr(1) + ",localhost:" + port, "two addresses lead to the same server"},
 		"a replica":           {"redlock://" + addr(0) + "," + addr(1) + "," + replica.Addr, "read-only replica"},
-		"not durable":         {"redlock://" + addr(0) + "," + addr(1) + "," + forgetful.Addr + "?durable=true", "leave durable out"},
-		"an empty host":       {"redlock://h1,h2,:6379", "a host of the list h1,h2,:6379 is empty"},
-		"a scheme within":     {"redlock://h1,rediss://h2,h3", "all servers have the first one, redlock://h1,h2,h3"},
+		"not durable":         {"redlock://" + addr(0) + "," + addr(1) + "," + forgetful.Addr + "?durable=true", "needs appendonly yes"},
+		"an empty host":       {"redlock://h1,h2,:6379", "empty host name"},
+		"a scheme within":     {"redlock://h1,rediss://h2,h3", "second scheme"},
 		"ca without TLS":      {"redlock://h1,h2,h3?ca=x", "write redlocks://"},
 		"no majority":         {"redlock://" + addr(0) + ",127.0.0.1:1,127.0.0.1:2", "1 of 3 servers can be reached, and 2 are needed"},
 		"short quarantine":    {"redlock://h1,h2,h3?quarantine=10ms", "too short"},
 		"bad parameter":       {"redlock://h1,h2,h3?durable=perhaps", "must be true or false"},
-		"unknown parameter":   {"redlock://u:secret@h1,h2,h3?replicas=2", "known are ca, db, dial_timeout, durable, pool_size, prefix, quarantine"},
+		"unknown parameter":   {"redlock://u:secret@h1,h2,h3?replicas=2", `unsupported URL parameter "replicas"`},
 		"bad path":            {"redlock://h1,h2,h3/x", "write redlock://host:6379/0"},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -107,7 +107,7 @@ func TestRedlockOfClients(t *testing.T) {
 	}
 }
 
-// Servers that are used for the first time may have lost what they knew: they stay out of votes at first.
+// New servers may have lost data, so they start in quarantine.
 func TestRedlockQuarantine(t *testing.T) {
 	servertest.Long(t)
 	t.Parallel()
@@ -123,7 +123,7 @@ func TestRedlockQuarantine(t *testing.T) {
 		t.Errorf("granted after %v, want 4 s", waited)
 	}
 
-	// The last server may have been in its quarantine for a moment longer: an Extend tells it.
+	// The last server may have been in its quarantine for a moment longer: an Extend repairs it.
 	for _, m := range group.Members {
 		server := direct(t, m)
 		eventually(t, "every server has voted for the lock", func() bool {
@@ -134,7 +134,7 @@ func TestRedlockQuarantine(t *testing.T) {
 		})
 	}
 
-	// A minority without memory does not vote: the lock is held by the other two still.
+	// A minority that was wiped does not vote. The other two still hold the lock.
 	if err := group.Members[0].Wipe(t.Context()); err != nil {
 		t.Fatal(err)
 	}
@@ -169,7 +169,7 @@ func TestRedlockQuarantine(t *testing.T) {
 	}
 }
 
-// A restart is a loss of memory, unless the servers are durable.
+// A restart starts a quarantine unless the servers are durable.
 func TestRedlockRestart(t *testing.T) {
 	servertest.Long(t)
 	t.Parallel()
@@ -195,8 +195,8 @@ func TestRedlockRestart(t *testing.T) {
 	}
 }
 
-// What a server voted until it ended may be forgotten, so the quarantine counts from no earlier than the start of the next process.
-// Redis tells the time since then in whole seconds.
+// The quarantine starts no earlier than the new process, although Redis rounds its uptime to
+// seconds.
 func TestRedlockQuarantineCountsFromTheStart(t *testing.T) {
 	servertest.Long(t)
 	t.Parallel()
@@ -221,7 +221,7 @@ func TestRedlockQuarantineCountsFromTheStart(t *testing.T) {
 	}
 }
 
-// Two servers that have not voted are back, and two that have are down: nobody but the last of the voters knows the lock.
+// Two voters are down and two other servers are back, so only one reachable server has the lock.
 func TestRedlockReleaseWhenOthersAreUp(t *testing.T) {
 	servertest.Long(t)
 	t.Parallel()
@@ -245,7 +245,7 @@ func TestRedlockReleaseWhenOthersAreUp(t *testing.T) {
 	})
 }
 
-// An Extend tells the lock to servers that were down, and never more than that.
+// Extend restores the lock on servers that were down, but only while it has a majority.
 func TestRedlockRepairs(t *testing.T) {
 	servertest.Long(t)
 	t.Parallel()
@@ -298,7 +298,7 @@ func TestRedlockRepairs(t *testing.T) {
 	}
 }
 
-// A minority that hangs costs no call any time.
+// A hung minority delays no call.
 func TestRedlockHungMinority(t *testing.T) {
 	servertest.Long(t)
 	t.Parallel()
@@ -343,8 +343,8 @@ func TestRedlockHungMinority(t *testing.T) {
 	}
 }
 
-// A request that most servers grant at once may have been refused by one that had not heard of the last release yet. It does not
-// stay in that server's queue: the next ones would be held up by it, if others are down.
+// A granted request may be queued on a server that had not seen the previous release. Its own
+// release must dequeue it there.
 func TestRedlockGrantLeavesNoQueue(t *testing.T) {
 	servertest.Long(t)
 	t.Parallel()
@@ -439,8 +439,8 @@ func TestRedlockForget(t *testing.T) {
 	}
 }
 
-// Two servers have not heard yet that a lock was released, and a third one answers late. Whether the lock is held depends on that one: it
-// is asked once more.
+// Two servers have missed a release, and the deciding third one replies late. The request is
+// retried.
 func TestRedlockAsksOnceMore(t *testing.T) {
 	servertest.Long(t)
 	t.Parallel()
@@ -465,8 +465,7 @@ func TestRedlockAsksOnceMore(t *testing.T) {
 	}
 }
 
-// Behind one of the addresses a replica has taken over from its primary, and lacks what that one had not sent it yet. It knows since when
-// the primary remembered everything, and has run for longer than a quarantine itself.
+// A promoted replica has its primary's marker and a long uptime, but may lack the latest votes.
 func TestRedlockPromotedReplica(t *testing.T) {
 	servertest.Long(t)
 	t.Parallel()
@@ -481,7 +480,7 @@ func TestRedlockPromotedReplica(t *testing.T) {
 				return heirs.Get(t.Context(), redisbackend.DefaultPrefix+"memory").Val() != ""
 			})
 			time.Sleep(4 * time.Second)
-			if err := heirs.SlaveOf(t.Context(), "NO", "ONE").Err(); err != nil {
+			if err := heirs.ReplicaOf(t.Context(), "NO", "ONE").Err(); err != nil {
 				t.Fatal(err)
 			}
 			if err := group.Members[1].Kill(t.Context()); err != nil {
@@ -497,8 +496,7 @@ func TestRedlockPromotedReplica(t *testing.T) {
 	}
 }
 
-// The clocks of all servers were ahead when they were used first, and were set back. They stay out of votes for a quarantine, and not for
-// as long as their clocks were ahead.
+// Servers whose clocks are set back sit out one quarantine, not the length of the step.
 func TestRedlockClocksSetBack(t *testing.T) {
 	servertest.Long(t)
 	t.Parallel()
@@ -520,7 +518,7 @@ func TestRedlockClocksSetBack(t *testing.T) {
 	}
 }
 
-// A server that has forgotten a lock must not vote again before the lock's time is over.
+// A server that has lost a vote must not vote again before that lease ends.
 func TestRedlockTTLWithinTheQuarantine(t *testing.T) {
 	servertest.Long(t)
 	t.Parallel()
@@ -534,8 +532,7 @@ func TestRedlockTTLWithinTheQuarantine(t *testing.T) {
 	release(t, l, acquire(t, l, req))
 }
 
-// A lock was won while one server had voted for somebody else. It hears of the lock soon, so that it can be held without one of those that
-// have granted it.
+// A server that had voted for a rival gets the lock soon after the grant.
 func TestRedlockTellsThoseThatRefused(t *testing.T) {
 	servertest.Long(t)
 	t.Parallel()

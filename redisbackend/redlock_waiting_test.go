@@ -14,7 +14,7 @@ import (
 	"github.com/locker/locker/internal/servertest"
 )
 
-// unsubscribed is a connection on which nobody is subscribed to anything.
+// unsubscribed is a connection that drops SUBSCRIBE.
 type unsubscribed struct{ net.Conn }
 
 func (c unsubscribed) Write(p []byte) (int, error) {
@@ -24,7 +24,7 @@ func (c unsubscribed) Write(p []byte) (int, error) {
 	return c.Conn.Write(p)
 }
 
-// Those who wait are woken though only one server's messages reach them, and no more ask after a release than need to.
+// One server's messages suffice to wake waiters, and a release does not wake all of them.
 func TestRedlockWakeUps(t *testing.T) {
 	servertest.Long(t)
 	t.Parallel()

@@ -27,10 +27,10 @@ func TestSentinelURLs(t *testing.T) {
 		"redis+sentinel:///primary":                        "names no servers",
 		"redis+sentinel://u:s3cret@s1/primary/one":         "write redis+sentinel://s1,s2,s3/NAME/0",
 		"redis+sentinel://u:s3cret@s1/primary/1?db=2":      "write redis+sentinel://s1,s2,s3/NAME/0",
-		"redis+sentinel://s1/primary?sentinel_pass=s3cret": "known are ca, db, dial_timeout, pool_size, prefix, replicas, sentinel_password, sentinel_user",
-		"redis+sentinel://s1/primary?replicas=-1":          "replicas must be a number from 0",
+		"redis+sentinel://s1/primary?sentinel_pass=s3cret": "sentinel_password, sentinel_user",
+		"redis+sentinel://s1/primary?replicas=-1":          "replicas must be an integer of at least 0",
 		"redis+sentinel://s1/primary?ca=x":                 "write rediss+sentinel://",
-		"rediss+sentinel://s1/primary?ca=/does/not/exist":  "/does/not/exist",
+		"rediss+sentinel://s1/primary?ca=/does/not/exist":  "parameter ca: no such file",
 	} {
 		refuses(t, rawURL, word)
 	}
@@ -51,15 +51,15 @@ func TestWrongSentinels(t *testing.T) {
 		change(u)
 		return u.String()
 	}
-	refuses(t, with(func(u *url.URL) { u.Path = "/other" }), `no Sentinel that answers knows a primary named "other"`)
-	refuses(t, with(func(u *url.URL) { u.RawQuery = "" }), "the Sentinel wants another user or password", "sentinel_password")
-	refuses(t, with(func(u *url.URL) { u.RawQuery = "sentinel_password=s3cret3" }), "the Sentinel wants another user or password")
-	refuses(t, with(func(u *url.URL) { u.User = nil }), "the server wants a password")
-	refuses(t, with(func(u *url.URL) { u.User = url.UserPassword("", "s3cret3") }), "refuses this user or password")
-	refuses(t, with(func(u *url.URL) { u.Host = "127.0.0.1:1,127.0.0.1:2" }), "no Sentinel tells which server is the primary", "127.0.0.1:1", "refused")
+	refuses(t, with(func(u *url.URL) { u.Path = "/other" }), `unknown primary "other"`)
+	refuses(t, with(func(u *url.URL) { u.RawQuery = "" }), "the Sentinel denied access", "sentinel_password")
+	refuses(t, with(func(u *url.URL) { u.RawQuery = "sentinel_password=s3cret3" }), "the Sentinel denied access")
+	refuses(t, with(func(u *url.URL) { u.User = nil }), "the server requires a password")
+	refuses(t, with(func(u *url.URL) { u.User = url.UserPassword("", "s3cret3") }), "rejected the user name or password")
+	refuses(t, with(func(u *url.URL) { u.Host = "127.0.0.1:1,127.0.0.1:2" }), "no Sentinel named the primary", "127.0.0.1:1", "refused")
 	silent := fake(t, func(conn net.Conn) { _, _ = conn.Read(make([]byte, 1)); <-t.Context().Done() })
 	refuses(t, with(func(u *url.URL) { u.Host = silent + ",127.0.0.1:2" }), "did not answer")
-	refuses(t, with(func(u *url.URL) { u.Host = group.Members[0].Addr }), "no Sentinel tells which server is the primary")
+	refuses(t, with(func(u *url.URL) { u.Host = group.Members[0].Addr }), "no Sentinel named the primary")
 
 	refuses(t, "redis://:s3cret2@"+group.Sentinels[0].Addr, "the server is a Sentinel: write redis+sentinel://")
 
@@ -68,7 +68,7 @@ func TestWrongSentinels(t *testing.T) {
 	release(t, l, acquire(t, l, request("k")))
 }
 
-// Two of three Sentinels do not answer: one stands still, one is down. Nobody waits for them.
+// One of three Sentinels hangs and another is down. Calls do not wait for them.
 func TestSentinelsDown(t *testing.T) {
 	servertest.Long(t)
 	t.Parallel()
@@ -170,7 +170,7 @@ func (q questions) Write(b []byte) (int, error) {
 	return q.Conn.Write(b)
 }
 
-// Another server takes over, and no Sentinel answers who it is. They are asked again.
+// The Sentinels' replies are lost during a failover, so the queries are retried.
 func TestSentinelsAskedAgain(t *testing.T) {
 	servertest.Long(t)
 	t.Parallel()
@@ -182,14 +182,13 @@ func TestSentinelsAskedAgain(t *testing.T) {
 	if err := group.Failover(t.Context()); err != nil {
 		t.Fatal(err)
 	}
-	time.Sleep(3 * time.Second) // they have been asked, and that was given up
+	time.Sleep(3 * time.Second) // the first queries get no reply
 	link.deaf.Store(false)
 	eventually(t, "the lock is extended by the new primary", func() bool { _, err := l.Extend(t.Context(), held); return err == nil })
 	release(t, l, held)
 }
 
-// No Sentinel can be reached, and connections to the primary have to be made anew. That does not take as long as a Sentinel may take for
-// an answer: many calls have less time.
+// Reconnecting to the primary does not wait for unreachable Sentinels.
 func TestSentinelsVanish(t *testing.T) {
 	servertest.Long(t)
 	t.Parallel()
@@ -216,7 +215,7 @@ func TestSentinelsVanish(t *testing.T) {
 	release(t, l, held)
 }
 
-// Those who wait go on waiting while another server takes over, and are woken by it.
+// Waiters survive a failover, and the new primary wakes them.
 func TestSentinelFailoverWithWaiters(t *testing.T) { // alone: Sentinels need the processor to agree
 	group := servertest.Sentinel(t, servertest.SentinelOptions{})
 	lockers := map[string]*redisbackend.Backend{"of a URL": open(t, group.URL), "handed in": handedIn(t, group, redisbackend.Options{})}
@@ -232,7 +231,7 @@ func TestSentinelFailoverWithWaiters(t *testing.T) { // alone: Sentinels need th
 		if err := group.Members[primary].Kill(t.Context()); err != nil {
 			t.Fatal(err)
 		}
-		// Who asks now waits for the server that takes over.
+		// A new request waits for the server that takes over.
 		during, cancel := context.WithTimeout(t.Context(), time.Minute)
 		fresh, err := l.Acquire(during, try("new "+name))
 		cancel()
@@ -246,7 +245,7 @@ func TestSentinelFailoverWithWaiters(t *testing.T) { // alone: Sentinels need th
 		eventually(t, "the lock is extended by the new primary", func() bool { _, err := other.Extend(t.Context(), held); return err == nil })
 		eventually(t, "both wait at the new primary", func() bool { h, err := other.Inspect(t.Context(), name); return err == nil && h.Waiters == 2 })
 		release(t, other, held)
-		// Who was silent for too long has lost its place: either may be the first.
+		// A waiter that was silent for too long has lost its place: either may be the first.
 		next, last := answer{}, second
 		select {
 		case next = <-first:
@@ -275,7 +274,7 @@ func TestSentinelFailoverWithWaiters(t *testing.T) { // alone: Sentinels need th
 	}
 }
 
-// An operator's failover costs no lock whose TTL is longer than the Sentinels need for it.
+// A lock survives a manual failover that is shorter than its TTL.
 func TestSentinelFailover(t *testing.T) {
 	servertest.Long(t)
 	t.Parallel()
@@ -310,8 +309,8 @@ func TestSentinelFailover(t *testing.T) {
 	}
 }
 
-// An ordered failover begins with a replica that becomes a primary, and for about a second nobody else hears of it. What the old
-// primary grants and extends meanwhile is not known to the new one: it counts only for those who do not demand all replicas.
+// In a manual failover, the old primary accepts writes for about a second after the promotion.
+// Clients that require all replicas must not count those writes.
 func TestSentinelFailoverBegins(t *testing.T) {
 	servertest.Long(t)
 	t.Parallel()
@@ -323,7 +322,7 @@ func TestSentinelFailoverBegins(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	if err := direct(t, group.Members[1]).SlaveOf(t.Context(), "NO", "ONE").Err(); err != nil {
+	if err := direct(t, group.Members[1]).ReplicaOf(t.Context(), "NO", "ONE").Err(); err != nil {
 		t.Fatal(err)
 	}
 	if _, err := all.Extend(t.Context(), lease); err == nil || errors.Is(err, locker.ErrLost) {
@@ -345,7 +344,7 @@ func subscriptions(t *testing.T, group *servertest.SentinelGroup) int {
 	return len(direct(t, group.Members[primary]).PubSubChannels(t.Context(), "locker:notices:*").Val())
 }
 
-// handedIn makes a Backend of go-redis' own client for Sentinels.
+// handedIn returns a Backend on go-redis's failover client.
 func handedIn(t *testing.T, group *servertest.SentinelGroup, opts redisbackend.Options) *redisbackend.Backend {
 	t.Helper()
 	settings := redis.FailoverOptions{MasterName: servertest.SentinelName}
@@ -362,8 +361,8 @@ func handedIn(t *testing.T, group *servertest.SentinelGroup, opts redisbackend.O
 	return b
 }
 
-// A holder that still reaches a primary which was cut off from everybody else goes on extending, and another server takes over. What
-// comes of it depends on what the holder demands, and on whether it hears the Sentinels.
+// The holder still reaches a partitioned primary that has been replaced. The outcome depends on the
+// required replicas, and on whether the holder reaches the Sentinels.
 func TestSentinelIsolatedPrimary(t *testing.T) {
 	servertest.Long(t)
 	t.Parallel()
@@ -420,7 +419,7 @@ func TestSentinelIsolatedPrimary(t *testing.T) {
 			if err := group.Isolate(t.Context(), primary); err != nil {
 				t.Fatal(err)
 			}
-			// What the holder knew of the primary's address is all that it has: it cannot ask, if it does not reach a Sentinel.
+			// Without a Sentinel, the holder keeps the old address.
 			if next, err := group.Primary(t.Context()); err != nil || next == primary {
 				t.Fatalf("the primary is %d: %v", next, err)
 			}

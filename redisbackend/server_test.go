@@ -19,7 +19,7 @@ import (
 	"github.com/locker/locker/redisbackend"
 )
 
-// refuses expects that opening the URL fails soon, with words that help, and without a password.
+// refuses checks that opening the URL fails promptly, with the given words and without the password.
 func refuses(t *testing.T, rawURL string, words ...string) {
 	t.Helper()
 	begun := time.Now()
@@ -42,6 +42,9 @@ func refuses(t *testing.T, rawURL string, words ...string) {
 	if strings.Contains(err.Error(), "s3cret") {
 		t.Errorf("the error %q has the password", err)
 	}
+	if strings.Contains(err.Error(), "\n") {
+		t.Errorf("the error %q has several lines", err)
+	}
 	if _, ok := errors.AsType[*locker.Error](err); !ok {
 		t.Errorf("the error %q is no *locker.Error", err)
 	}
@@ -50,18 +53,23 @@ func refuses(t *testing.T, rawURL string, words ...string) {
 func TestBadURLs(t *testing.T) {
 	t.Parallel()
 	for url, word := range map[string]string{
-		"redis://127.0.0.1:1?pasword=s3cret":            `a parameter is unknown: known are ca, db, dial_timeout, pool_size, prefix, replicas`,
-		"redis://127.0.0.1:1?db=one":                    "db must be a number from 0",
-		"redis://127.0.0.1:1?db=-1":                     "db must be a number from 0",
+		"redis://127.0.0.1:1?pasword=s3cret":            `unsupported URL parameter "pasword" (supported: ca, cert,`,
+		"redis://127.0.0.1:1?retention=1s":              "the minimum is 15s",
+		"redis://:s3cret@127.0.0.1:1?password=s3cret":   "both before the host and as parameters",
+		"rediss://127.0.0.1:1?ssl=false":                "turns TLS off",
+		"valkey://127.0.0.1:1?skip_verify=true":         "write valkeys://",
+		"redis://127.0.0.1:1,password=s3cret":           "host",
+		"redis://127.0.0.1:1?db=one":                    "db must be an integer of at least 0",
+		"redis://127.0.0.1:1?db=-1":                     "db must be an integer of at least 0",
 		"redis://127.0.0.1:1?db=1&db=2":                 "db is given 2 times",
 		"redis://127.0.0.1:1/2?db=1":                    "twice",
-		"redis://127.0.0.1:1/one":                       "number of a database",
-		"redis://127.0.0.1:1?pool_size=0":               "pool_size must be a number from 1",
-		"redis://127.0.0.1:1?dial_timeout=3":            "dial_timeout must be a duration",
+		"redis://127.0.0.1:1/one":                       "not a database number",
+		"redis://127.0.0.1:1?pool_size=0":               "pool_size must be an integer of at least 1",
+		"redis://127.0.0.1:1?dial_timeout=soon":         "dial_timeout must be a positive duration",
 		"redis://127.0.0.1:1?prefix={a}":                "braces",
 		"redis://127.0.0.1:1?prefix=a%20b":              "spaces",
 		"redis://127.0.0.1:1?ca=x":                      "rediss://",
-		"rediss://127.0.0.1:1?ca=/does/not/exist":       "/does/not/exist",
+		"rediss://127.0.0.1:1?ca=/does/not/exist":       "parameter ca: no such file",
 		"redis://user:s3cret@h1:1,h2:2":                 "several hosts",
 		"redis+unix://user:s3cret@host/socket":          "names no socket",
 		"redis://user:s3cret@127.0.0.1:1":               "connection refused",
@@ -92,7 +100,7 @@ func TestWrongServers(t *testing.T) {
 	refuses(t, "redis://:s3cret@"+answering(""), "closed the connection", "rediss://")
 	refuses(t, "rediss://:s3cret@"+answering("HTTP/1.1 400 Bad Request\r\n\r\n"), "does not speak TLS")
 	refuses(t, "redis://:s3cret@"+fake(t, func(conn net.Conn) { _, _ = bufio.NewReader(conn).ReadString(0) }), "did not answer")
-	for version, word := range map[string]string{"6.0.16": "the oldest that works is 6.2", "5.0": "the oldest that works is 6.2"} {
+	for version, word := range map[string]string{"6.0.16": "6.2 or later is required", "5.0": "6.2 or later is required"} {
 		refuses(t, "redis://"+oldRedis(t, version), version, word)
 	}
 	for _, version := range []string{"6.2.0", "7.2.4", "10.0.0", "unstable"} {
@@ -123,7 +131,7 @@ func fake(t *testing.T, serve func(net.Conn)) (addr string) {
 	return listener.Addr().String()
 }
 
-// oldRedis knows PING, PUBLISH and INFO.
+// oldRedis fakes enough of the given version for Open.
 func oldRedis(t *testing.T, version string) (addr string) {
 	t.Helper()
 	return fake(t, func(conn net.Conn) {
@@ -135,8 +143,8 @@ func oldRedis(t *testing.T, version string) (addr string) {
 				reply = "-ERR unknown command\r\n"
 			case "ping":
 				reply = "+PONG\r\n"
-			case "publish":
-				reply = ":0\r\n"
+			case "eval", "evalsha", "scan":
+				reply = "*0\r\n"
 			case "info":
 				info := "# Server\r\nredis_version:" + version + "\r\n"
 				reply = fmt.Sprintf("$%d\r\n%s\r\n", len(info), info)
@@ -151,8 +159,9 @@ func oldRedis(t *testing.T, version string) (addr string) {
 func TestPassword(t *testing.T) {
 	t.Parallel()
 	server := servertest.Redis(t, servertest.RedisOptions{Password: "s3cret"})
-	refuses(t, "redis://"+server.Addr, "wants a password")
-	refuses(t, "redis://:wrong@"+server.Addr, "refuses this user or password")
+	refuses(t, "redis://"+server.Addr, "requires a password")
+	refuses(t, "redis://:wrong@"+server.Addr, "rejected the user name or password")
+	refuses(t, "redis://s3cret@"+server.Addr, "redis://:PASSWORD@")
 	l := open(t, server.URL)
 	release(t, l, acquire(t, l, request("k")))
 }
@@ -186,7 +195,7 @@ func TestTLS(t *testing.T) {
 	if _, err := open(t, server.URL+"?ca="+ca).Acquire(t.Context(), try("k")); !errors.Is(err, locker.ErrHeld) {
 		t.Errorf("with the server's own authority: %v, want ErrHeld", err)
 	}
-	refuses(t, server.URL+"?ca="+os.Args[0], "no certificate")
+	refuses(t, server.URL+"?ca="+os.Args[0], "no PEM certificate")
 }
 
 func TestReplica(t *testing.T) {
@@ -196,7 +205,7 @@ func TestReplica(t *testing.T) {
 	held := acquire(t, l, request("held"))
 	host, port, _ := net.SplitHostPort(primary.Addr)
 	admin := direct(t, server)
-	if err := admin.SlaveOf(t.Context(), host, port).Err(); err != nil {
+	if err := admin.ReplicaOf(t.Context(), host, port).Err(); err != nil {
 		t.Fatal(err)
 	}
 	refuses(t, server.URL, "read-only replica of "+primary.Addr)
@@ -217,7 +226,7 @@ func TestOutOfMemory(t *testing.T) {
 	server := start(t)
 	l, other, admin := open(t, server.URL), open(t, server.URL), direct(t, server)
 	held, stuck := acquire(t, l, request("held")), acquire(t, l, request("stuck"))
-	waiting := wait(t.Context(), t, other, modest("held"), 1)
+	waiting := wait(t.Context(), t, other, request("held"), 1)
 	if err := admin.ConfigSet(t.Context(), "maxmemory", "1").Err(); err != nil {
 		t.Fatal(err)
 	}
@@ -257,7 +266,7 @@ func TestReplicas(t *testing.T) {
 
 	host, port, _ := net.SplitHostPort(primary.Addr)
 	replica, admin := direct(t, server), direct(t, primary)
-	if err := replica.SlaveOf(t.Context(), host, port).Err(); err != nil {
+	if err := replica.ReplicaOf(t.Context(), host, port).Err(); err != nil {
 		t.Fatal(err)
 	}
 	eventually(t, "the replica confirms what is written", func() bool {
@@ -275,7 +284,7 @@ func TestReplicas(t *testing.T) {
 	if _, err := l.Extend(t.Context(), lease); err != nil {
 		t.Error(err)
 	}
-	if err := replica.SlaveOf(t.Context(), "no", "one").Err(); err != nil {
+	if err := replica.ReplicaOf(t.Context(), "no", "one").Err(); err != nil {
 		t.Fatal(err)
 	}
 	if _, err := l.Extend(t.Context(), lease); err == nil || errors.Is(err, locker.ErrLost) {
@@ -288,7 +297,7 @@ func TestReplicas(t *testing.T) {
 	}
 }
 
-// A replica that confirms late, but in time, costs nothing but that time.
+// A slow replica delays a grant but does not fail it.
 func TestSlowReplica(t *testing.T) {
 	t.Parallel()
 	primary := start(t, "--repl-diskless-sync-delay", "0")
@@ -298,9 +307,7 @@ func TestSlowReplica(t *testing.T) {
 		return strings.Contains(admin.Info(t.Context(), "replication").Val(), "state=online")
 	})
 	l := open(t, primary.URL+"?replicas=1")
-	for range 3 { // so that calls are made directly, without the patience of a worker
-		release(t, l, acquire(t, l, request("k")))
-	}
+	release(t, l, acquire(t, l, request("k")))
 	if err := replica.Pause(t.Context()); err != nil {
 		t.Fatal(err)
 	}
@@ -316,24 +323,6 @@ func TestSlowReplica(t *testing.T) {
 	}
 	if err == nil {
 		release(t, l, lease)
-	}
-}
-
-func TestNilClient(t *testing.T) {
-	t.Parallel()
-	for _, client := range []redis.UniversalClient{nil, (*redis.Client)(nil), (*redis.ClusterClient)(nil)} {
-		if _, err := redisbackend.New(t.Context(), client, redisbackend.Options{}); err == nil || !strings.Contains(err.Error(), "nil") {
-			t.Errorf("New(%T): %v", client, err)
-		}
-	}
-}
-
-func TestRing(t *testing.T) {
-	t.Parallel()
-	ring := redis.NewRing(&redis.RingOptions{Addrs: map[string]string{"one": start(t).Addr}})
-	defer ring.Close()
-	if _, err := redisbackend.New(t.Context(), ring, redisbackend.Options{}); err == nil || !strings.Contains(err.Error(), "*redis.Ring") {
-		t.Errorf("New(%T): %v", ring, err)
 	}
 }
 

@@ -13,18 +13,18 @@ import (
 	"github.com/locker/locker/internal/servertest"
 )
 
-// certOf is the file with a server's certificate, which it has signed itself.
+// certOf returns the path of a server's self-signed certificate.
 func certOf(server *servertest.Server) string {
 	return filepath.Join(filepath.Dir(server.Socket), "cert.pem")
 }
 
-// overTLS checks that a URL leads to its servers over TLS only, and only if their certificates are trusted.
+// overTLS checks that a URL works only with TLS and trusted certificates.
 func overTLS(t *testing.T, rawURL, params string) {
 	t.Helper()
 	refuses(t, rawURL, "certificate")
 	scheme, servers, _ := strings.Cut(rawURL, "://")
 	plain := map[string]string{"rediss+sentinel": "redis+sentinel", "rediss+cluster": "redis+cluster", "redlocks": "redlock"}[scheme]
-	refuses(t, plain+"://"+servers, "does it want TLS")
+	refuses(t, plain+"://"+servers, "if it requires TLS")
 	l, other := openRedlock(t, rawURL+params), openRedlock(t, rawURL+params)
 	for _, key := range []string{"a", "b", "c", "d"} { // in a cluster, on several servers
 		lease := acquire(t, l, lasting(request(key), 3*time.Second))
@@ -73,7 +73,7 @@ func TestRedlockTLS(t *testing.T) {
 	overTLS(t, "redlocks://"+strings.Join(hosts, ","), "?quarantine=4s&ca="+ca)
 }
 
-// TestTLSConnectionThatWasIdle: the server has closed a connection for which there was no use. The next lock takes another one.
+// An idle connection that the server has closed is replaced.
 func TestTLSConnectionThatWasIdle(t *testing.T) {
 	servertest.Long(t)
 	t.Parallel()

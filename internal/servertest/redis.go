@@ -85,7 +85,7 @@ func redisArgs(folder string, port int, opts RedisOptions) []string {
 	}
 	if opts.TLS {
 		args = append(args, "--port", "0", "--tls-port", strconv.Itoa(port), "--tls-auth-clients", "no",
-			"--tls-cert-file", certFile(folder), "--tls-key-file", keyFile(folder))
+			"--tls-cert-file", certFile(folder), "--tls-key-file", keyFile(folder), "--tls-ca-cert-file", certFile(folder))
 	} else {
 		args = append(args, "--port", strconv.Itoa(port))
 	}

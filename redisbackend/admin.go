@@ -1,0 +1,97 @@
+package redisbackend
+
+import (
+	"context"
+	"errors"
+	"time"
+
+	"github.com/locker/locker"
+	"github.com/locker/locker/redisbackend/internal/script"
+)
+
+// Inspect implements [locker.Inspector].
+func (b *Backend) Inspect(ctx context.Context, key string) (h locker.Holding, err error) {
+	err = b.core.run(ctx, "inspect", key, func(ctx context.Context) error {
+		h, err = b.inspect(ctx, key)
+		return err
+	})
+	return h, err
+}
+
+func (b *Backend) inspect(ctx context.Context, key string) (locker.Holding, error) {
+	res, err := b.router.Do(ctx, b.core.store.Inspect(key))
+	if err != nil {
+		return locker.Holding{}, err
+	}
+	h := locker.Holding{
+		Key: key, ID: res.ID, Holder: res.Label, Token: res.Token, Remaining: res.Remaining, Waiters: res.Waiters,
+	}
+	if h.Token != 0 {
+		h.Since = time.UnixMicro(int64(h.Token)) // the time of the grant, unless the clock was set back
+	}
+	return h, nil
+}
+
+// Inspect implements [locker.Inspector]. It returns what a majority of the servers report.
+func (r *Redlock) Inspect(ctx context.Context, key string) (h locker.Holding, err error) {
+	err = r.core.run(ctx, "inspect", key, func(ctx context.Context) error {
+		h, err = r.group.Inspect(ctx, key)
+		return err
+	})
+	return h, err
+}
+
+// Break implements [locker.Breaker]. A connected holder is notified at once.
+func (b *Backend) Break(ctx context.Context, held locker.Holding) error {
+	return b.core.run(ctx, "break", held.Key, func(ctx context.Context) error {
+		res, err := b.router.Do(ctx, b.core.store.Break(held.Key, "", held.Token).Declare(held.ID))
+		switch {
+		case err != nil || res.Status == script.OK:
+			return err
+		case res.Stray:
+			return errors.New("the grant has ended, but a reply was lost, so it is unknown whether this call ended it")
+		}
+		return locker.ErrLost
+	})
+}
+
+// Break implements [locker.Breaker]. A connected holder is notified at once.
+func (r *Redlock) Break(ctx context.Context, held locker.Holding) error {
+	return r.core.run(ctx, "break", held.Key, func(ctx context.Context) error { return r.group.Break(ctx, held) })
+}
+
+// Forget makes the server drop an unused lock's last token after 15 seconds instead of
+// [Options.Retention]. The next token is still greater, unless the server's clock is set back.
+// The error matches [locker.ErrHeld] if the lock has a holder or waiters.
+func (b *Backend) Forget(ctx context.Context, key string) error {
+	return b.core.run(ctx, "forget", key, func(ctx context.Context) error {
+		res, err := b.router.Do(ctx, b.core.store.Forget(key))
+		if err == nil && res.Status != script.OK {
+			return &locker.HeldError{Key: key}
+		}
+		return err
+	})
+}
+
+// Forget is like [Backend.Forget]. A server that is unreachable keeps the token for the full
+// retention.
+func (r *Redlock) Forget(ctx context.Context, key string) error {
+	return r.core.run(ctx, "forget", key, func(ctx context.Context) error { return r.group.Forget(ctx, key) })
+}
+
+// Review implements [locker.Reviewer]. It covers eviction, persistence, permissions and replicas.
+func (b *Backend) Review(ctx context.Context) ([]locker.Finding, error) { return b.core.review(ctx) }
+
+// Review implements [locker.Reviewer]. It covers eviction, persistence and permissions.
+func (r *Redlock) Review(ctx context.Context) ([]locker.Finding, error) { return r.core.review(ctx) }
+
+func (c *core) review(ctx context.Context) (findings []locker.Finding, err error) {
+	err = c.run(ctx, "review", "", func(ctx context.Context) error {
+		examiner := c.examiner
+		examiner.Thorough = true
+		report, err := c.examine(ctx, examiner)
+		findings = report.Findings()
+		return err
+	})
+	return findings, err
+}

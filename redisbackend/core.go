@@ -1,0 +1,126 @@
+package redisbackend
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"sync/atomic"
+	"time"
+
+	"github.com/locker/locker"
+	"github.com/locker/locker/internal/backend"
+	"github.com/locker/locker/redisbackend/internal/keyspace"
+	"github.com/locker/locker/redisbackend/internal/redlock"
+	"github.com/locker/locker/redisbackend/internal/review"
+	"github.com/locker/locker/redisbackend/internal/script"
+	"github.com/locker/locker/redisbackend/internal/transport"
+	"github.com/locker/locker/redisbackend/internal/waiting"
+)
+
+// servers are the connections of a Backend or a Redlock.
+type servers interface {
+	Primaries(context.Context) ([]*transport.Node, error)
+	Close()
+}
+
+// core is the part that Backend and Redlock share.
+type core struct {
+	caps     locker.Capabilities
+	gate     *backend.Gate
+	store    *script.Store
+	logger   *slog.Logger
+	servers  servers
+	examiner review.Examiner
+}
+
+func newCore(name string, opts Options) (*core, error) {
+	store, err := script.NewStore(cmp.Or(opts.Prefix, DefaultPrefix), cmp.Or(opts.Retention, DefaultRetention))
+	if err != nil {
+		return nil, err
+	}
+	if opts.Replicas < 0 {
+		return nil, fmt.Errorf("invalid number of replicas %d", opts.Replicas)
+	}
+	return &core{
+		caps: locker.Capabilities{
+			Backend:     name,
+			MinTTL:      locker.MinTTL,
+			Granularity: time.Microsecond,
+			Expiry:      50 * time.Millisecond, // a waiter's timer, its jitter and its poll
+			Fallback:    waiting.Fallback,
+			Labels:      true,
+		},
+		gate:     backend.NewGate(),
+		store:    store,
+		logger:   cmp.Or(opts.Logger, slog.New(slog.DiscardHandler)),
+		examiner: review.Examiner{Store: store, Replicas: opts.Replicas},
+	}, nil
+}
+
+// start checks the servers and adapts to their settings. It closes them if it fails.
+func (c *core) start(ctx context.Context, s servers) error {
+	c.servers = s
+	report, err := c.examine(ctx, c.examiner)
+	if err != nil {
+		c.close()
+		return err
+	}
+	c.caps.Notifies, c.caps.ReportsLoss = report.Publishes(), report.Publishes()
+	for _, risk := range report.EvictionRisks() {
+		c.caps.EarlyFree |= locker.EarlyFreeEviction
+		c.logger.WarnContext(ctx, risk.Message, "backend", c.caps.Backend)
+	}
+	if report.NeedsPinning() {
+		c.store.Pin()
+	}
+	sweeper := keyspace.Sweeper{Store: c.store, Primaries: s.Primaries}
+	c.gate.Go(sweeper.Run)
+	return nil
+}
+
+func (c *core) examine(ctx context.Context, examiner review.Examiner) (review.Report, error) {
+	nodes, err := c.servers.Primaries(ctx)
+	if err != nil {
+		return review.Report{}, err
+	}
+	return examiner.Examine(ctx, nodes)
+}
+
+// run calls f with a context that Close cancels, and gives its error the form of the contract.
+func (c *core) run(ctx context.Context, op, key string, f func(context.Context) error) error {
+	ctx, leave, err := c.gate.Enter(ctx)
+	if err == nil {
+		defer leave()
+		if err = f(ctx); !errors.Is(err, locker.ErrLost) {
+			err = backend.Interrupted(ctx, err)
+		}
+	}
+	if err != nil && c.gate.Context().Err() != nil || errors.Is(err, locker.ErrClosed) {
+		return locker.ErrClosed
+	}
+	return backend.Wrap(c.caps.Backend, op, key, err)
+}
+
+func (c *core) close() {
+	if c.gate.Close() {
+		c.servers.Close()
+	}
+	c.gate.Wait()
+}
+
+// grant is the State of a lease.
+type grant struct {
+	owner    *core
+	claim    *redlock.Claim // nil for a Backend
+	stray    bool           // a copy of the request may still be in flight
+	released atomic.Bool
+}
+
+func (c *core) grantOf(lease locker.Lease) (*grant, error) {
+	if g, ok := lease.State.(*grant); ok && g.owner == c {
+		return g, nil
+	}
+	return nil, errors.New("the lease was granted by another Locker")
+}

@@ -1,0 +1,32 @@
+// Package redisbackend stores locks on Redis or Valkey 6.2 or later: on one server, behind
+// Sentinels, in a cluster, or on several independent servers ([Redlock]).
+//
+// [New] and [NewRedlock] take the application's go-redis clients. Importing the package also
+// registers these URL schemes with [locker.Open]; the ones on the right use TLS:
+//
+//	redis://user:password@host:6379/0                       rediss://
+//	valkey://user:password@host:6379/0                      valkeys://
+//	redis+unix://user:password@/run/redis/redis.sock?db=0
+//	redis+sentinel://user:password@s1:26379,s2,s3/NAME/0    rediss+sentinel://
+//	redis+cluster://user:password@h1:6379,h2,h3             rediss+cluster://
+//	redlock://user:password@h1:6379,h2,h3/0                 redlocks://
+//
+// The URL parameters prefix, retention, replicas, quarantine and durable set the fields of [Options]
+// and [RedlockOptions]. TLS is configured with ca, cert, key, server_name and skip_verify.
+// The [Redis reference] lists all parameters, the required permissions and the stored format.
+//
+// # Guarantees
+//
+// Each operation is one atomic script. Waiters are served in order of arrival, and a release wakes
+// the first of them.
+//
+// A fencing token is the server's time in microseconds, or the previous token plus one if that is
+// greater. Tokens therefore increase even after a loss of data, unless the clock is also set back.
+//
+// Redis can lose a held lock in a restart without persistence, in a failover (see
+// [Options.Replicas]), and under an allkeys-* eviction policy. The holder finds out at its next
+// renewal. Until then, only the token protects the resource. [Backend.Review] reports which of these
+// apply to a server.
+//
+// [Redis reference]: https://github.com/locker/locker/blob/main/docs/redis.md
+package redisbackend

@@ -1,0 +1,45 @@
+package notify
+
+import (
+	"testing"
+	"time"
+
+	"github.com/redis/go-redis/v9"
+
+	"github.com/locker/locker/internal/servertest"
+	"github.com/locker/locker/redisbackend/internal/transport"
+)
+
+// An idle subscription is probed and kept. A broken one is replaced.
+func TestSubscription(t *testing.T) {
+	server := servertest.Redis(t, servertest.RedisOptions{Private: true})
+	admin := redis.NewClient(&redis.Options{Addr: server.Addr})
+	defer admin.Close()
+	node := transport.Dial(transport.Config{}.At(server.Addr))
+	defer node.Close()
+	events := make(chan string, 100)
+	go Subscription{
+		Source: node, Channel: "c", pingInterval: 20 * time.Millisecond,
+		OnSubscribe: func(bool) { events <- "subscribed" },
+		OnMessage:   func(payload string) { events <- payload },
+	}.Run(t.Context())
+	expect := func(want string) {
+		t.Helper()
+		select {
+		case got := <-events:
+			if got != want {
+				t.Fatalf("got %q, want %q", got, want)
+			}
+		case <-time.After(10 * time.Second):
+			t.Fatalf("no event, want %q", want)
+		}
+	}
+	expect("subscribed")
+	time.Sleep(200 * time.Millisecond)
+	admin.Publish(t.Context(), "c", "message")
+	expect("message")
+	if err := server.Crash(t.Context()); err != nil {
+		t.Fatal(err)
+	}
+	expect("subscribed")
+}

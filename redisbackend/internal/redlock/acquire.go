@@ -1,0 +1,120 @@
+package redlock
+
+import (
+	"context"
+	"math/rand/v2"
+	"slices"
+	"sync/atomic"
+	"time"
+
+	"github.com/locker/locker"
+	"github.com/locker/locker/redisbackend/internal/notify"
+	"github.com/locker/locker/redisbackend/internal/script"
+	"github.com/locker/locker/redisbackend/internal/transport"
+	"github.com/locker/locker/redisbackend/internal/waiting"
+)
+
+const (
+	// splitTries is how often a request that does not wait tries when the votes are split.
+	splitTries = 8
+	splitDelay = 2 * time.Millisecond
+)
+
+// Claim is a request that waits for a lock or holds it.
+type Claim struct {
+	group    *Group
+	vote     script.Vote  // the latest attempt
+	loose    []*server    // where failed attempts may have left a vote
+	revoked  atomic.Int32 // servers that have reported the lock broken
+	released atomic.Bool
+}
+
+// Acquire waits until a majority grants the request. With fastPoll it expects no wake-ups.
+func (g *Group) Acquire(ctx context.Context, req locker.Request, fastPoll bool) (locker.Lease, *Claim, error) {
+	if err := g.checkTTL(req.TTL); err != nil {
+		return locker.Lease{}, nil, err
+	}
+	c := &Claim{group: g, vote: script.Vote{Request: req, Arrival: g.propose(), Quarantine: g.Quarantine}}
+	loop := waiting.Loop{Quorum: g.quorum, Poll: func(ctx context.Context, mode script.Mode) (waiting.Outcome, error) {
+		out, err := c.poll(ctx, mode)
+		if fastPoll || !slices.ContainsFunc(g.servers, func(s *server) bool { return !s.hub.Refused() }) {
+			out.Delay = min(out.Delay, waiting.FastPoll)
+		}
+		return out, err
+	}}
+	watcher := notify.Watcher{Key: req.Key}
+	if !req.NoWait {
+		wake := make(chan struct{}, 2*len(g.servers))
+		loop.Wake, watcher.Wake = wake, wake
+	}
+	if req.Lost != nil {
+		watcher.Lost = func(reason locker.Reason) {
+			if int(c.revoked.Add(1)) == g.quorum {
+				req.Lost(reason)
+			}
+		}
+	}
+	for _, s := range g.servers {
+		s.hub.Add(req.ID, watcher)
+	}
+	out, err := loop.Run(ctx)
+	if err != nil {
+		g.unwatch(req.ID)
+		return locker.Lease{}, nil, err
+	}
+	for _, s := range g.servers {
+		s.hub.Granted(req.ID)
+	}
+	return out.Lease, c, nil
+}
+
+func (g *Group) unwatch(id string) {
+	for _, s := range g.servers {
+		s.hub.Remove(id)
+	}
+}
+
+// poll makes one attempt. A request that does not wait makes a few if nobody won, and leaves
+// nothing behind when it is refused.
+func (c *Claim) poll(ctx context.Context, mode script.Mode) (waiting.Outcome, error) {
+	c.vote.Mode = mode
+	v, err := c.attempt(ctx)
+	if mode != script.Once {
+		return v.Outcome, err
+	}
+	for try := 1; err == nil && (v.split && try < splitTries || v.uncertain && try == 1); try++ {
+		if !transport.Sleep(ctx, splitDelay+rand.N(splitDelay<<try)) {
+			return waiting.Outcome{}, ctx.Err()
+		}
+		v, err = c.attempt(ctx)
+	}
+	if v.Refusal != nil {
+		rd := c.group.undo(c.loose, c.group.Store.Release(c.vote.Key, c.vote.ID, script.Withdraw))
+		rd.decided()
+		_ = slices.Collect(rd.replies(ctx))
+	}
+	return v.Outcome, err
+}
+
+// attempt requests all votes, and yields them again if they are too few.
+func (c *Claim) attempt(ctx context.Context) (verdict, error) {
+	g := c.group
+	c.vote.Attempt = g.propose()
+	e := g.startElection(ctx, c.vote)
+	if token, won := e.run(ctx); won {
+		g.warned.Store(false)
+		if e.pending > 0 || len(e.refusals) > 0 {
+			// Until the servers that refused have the lock too, one failure could cost the majority.
+			time.AfterFunc(decidedWait, func() { c.repair(c.vote, token, e.began, e.allRefusals()) })
+		}
+		return verdict{Outcome: waiting.Outcome{Lease: script.Lease(c.vote.Request, token, e.began)}}, nil
+	}
+	unsettled := slices.DeleteFunc(slices.Clone(g.servers), func(s *server) bool { return e.ballots[s.index].declined })
+	g.undo(unsettled, g.Store.Yield(c.vote))
+	for _, s := range unsettled {
+		if !slices.Contains(c.loose, s) {
+			c.loose = append(c.loose, s)
+		}
+	}
+	return e.verdict(ctx)
+}

@@ -1,0 +1,124 @@
+package redlock
+
+import (
+	"cmp"
+	"context"
+	"slices"
+	"time"
+
+	"github.com/locker/locker"
+	"github.com/locker/locker/redisbackend/internal/script"
+)
+
+// inspect returns the state of a lock on at least a majority. It stops early if enough, which may
+// be nil, returns true.
+func (g *Group) inspect(ctx context.Context, key string, enough func([]*reply) bool) (states []*reply, _ error) {
+	rd := g.broadcast(ctx, g.Store.Inspect(key))
+	rd.wait = time.Second // a bare majority may show a different token than all servers
+	for r := range rd.replies(ctx) {
+		if states = append(states, r); enough != nil && enough(states) {
+			return states, nil
+		}
+	}
+	if len(states) < g.quorum || ctx.Err() != nil {
+		return nil, rd.noQuorum(ctx, len(states))
+	}
+	return states, nil
+}
+
+func filter(states []*reply, keep func(*reply) bool) []*reply {
+	return slices.DeleteFunc(slices.Clone(states), func(r *reply) bool { return !keep(r) })
+}
+
+// mostCommon returns the most frequent value of a field, the greater one in a tie, and its count.
+func mostCommon[T cmp.Ordered](states []*reply, field func(*reply) T) (best T, count int) {
+	counts := make(map[T]int)
+	for _, r := range states {
+		value := field(r)
+		if counts[value]++; counts[value] > count || counts[value] == count && value > best {
+			best, count = value, counts[value]
+		}
+	}
+	return best, count
+}
+
+func (r *reply) holder() string { return r.ID }
+
+// Inspect returns what a majority of the servers report.
+func (g *Group) Inspect(ctx context.Context, key string) (locker.Holding, error) {
+	states, err := g.inspect(ctx, key, nil)
+	if err != nil {
+		return locker.Holding{}, err
+	}
+	slices.SortFunc(states, func(a, b *reply) int { return cmp.Compare(b.Waiters, a.Waiters) })
+	h := locker.Holding{Key: key, Waiters: states[g.quorum-1].Waiters}
+	id, count := mostCommon(states, (*reply).holder)
+	if id == "" || count < g.quorum {
+		return h, nil
+	}
+	votes := filter(states, func(r *reply) bool { return r.ID == id })
+	slices.SortFunc(votes, func(a, b *reply) int { return cmp.Compare(b.Remaining, a.Remaining) })
+	attempt, label := script.SplitLabel(votes[0].Label)
+	h.ID, h.Holder, h.Since, h.Remaining = id, label, time.UnixMicro(int64(attempt)), votes[g.quorum-1].Remaining
+	h.Token, _ = mostCommon(votes, func(r *reply) uint64 { return r.Token })
+	return h, nil
+}
+
+// isLost reports whether a request has lost its vote on s, and its majority. The first alone proves
+// nothing, because s may never have voted for it.
+func (g *Group) isLost(ctx context.Context, s *server, key, id string) (bool, error) {
+	if res, err := s.Do(ctx, g.Store.Inspect(key)); err != nil || res.ID == id {
+		return false, err
+	}
+	against := 0
+	_, err := g.inspect(ctx, key, func(states []*reply) bool {
+		against = len(filter(states, func(r *reply) bool { return r.ID != id }))
+		return max(against, len(states)-against) >= g.quorum
+	})
+	return against >= g.quorum, err
+}
+
+// Break revokes a grant. It goes by the holder's ID, because a minority may have other tokens.
+func (g *Group) Break(ctx context.Context, held locker.Holding) error {
+	id, count := "", 0
+	_, err := g.inspect(ctx, held.Key, func(states []*reply) bool {
+		id, count = mostCommon(filter(states, func(r *reply) bool { return r.Token == held.Token }), (*reply).holder)
+		return count >= g.quorum
+	})
+	if err != nil || id == "" {
+		return cmp.Or(err, locker.ErrLost)
+	}
+	rd := g.broadcast(ctx, g.Store.Break(held.Key, id, 0))
+	replied, broken := 0, 0
+	for r := range rd.replies(ctx) {
+		replied++
+		if r.Status == script.OK || r.Stray {
+			if broken++; broken == g.quorum {
+				rd.decided()
+			}
+		}
+	}
+	switch {
+	case replied < g.quorum:
+		return rd.noQuorum(ctx, replied)
+	case broken == 0:
+		return locker.ErrLost
+	}
+	return nil
+}
+
+// Forget shortens the retention of an unused lock.
+func (g *Group) Forget(ctx context.Context, key string) error {
+	h, err := g.Inspect(ctx, key)
+	if err != nil {
+		return err
+	}
+	if h.Token != 0 || h.Waiters > 0 {
+		return &locker.HeldError{Key: key}
+	}
+	rd := g.broadcast(ctx, g.Store.Forget(key))
+	if replied := len(slices.Collect(rd.replies(ctx))); replied < g.quorum {
+		return rd.noQuorum(ctx, replied)
+	}
+	return nil
+}

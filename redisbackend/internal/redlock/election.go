@@ -1,0 +1,195 @@
+package redlock
+
+import (
+	"context"
+	"fmt"
+	"math/rand/v2"
+	"slices"
+	"time"
+
+	"github.com/locker/locker"
+	"github.com/locker/locker/internal/backend"
+	"github.com/locker/locker/redisbackend/internal/script"
+	"github.com/locker/locker/redisbackend/internal/waiting"
+)
+
+// election counts the votes for one attempt.
+type election struct {
+	*round
+	vote        script.Vote
+	ballots     []ballot // by server
+	votes       int
+	target      uint64          // the token that is being written back
+	refusals    []*reply        // from servers where another request holds the vote or is ahead
+	quarantines []time.Duration // remaining, of the servers that do not vote
+	finished    int             // servers that have seen the request end
+}
+
+// ballot is the state of an election on one server.
+type ballot struct {
+	token    uint64 // 0 without a vote
+	raisedTo uint64
+	retried  bool
+	declined bool // the attempt has no vote here, and cannot get one later
+}
+
+func (g *Group) startElection(ctx context.Context, vote script.Vote) *election {
+	e := &election{round: g.newRound(), vote: vote, ballots: make([]ballot, len(g.servers))}
+	for _, s := range g.responsive() {
+		e.request(ctx, s)
+	}
+	return e
+}
+
+func (e *election) request(ctx context.Context, s *server) {
+	vote := e.vote
+	if now, known := e.group.timeAt(s); known {
+		vote.ServeBy = now.Add(serveWithin)
+	}
+	e.send(ctx, e.group.Store.Vote(vote), &reply{from: s})
+}
+
+// run counts replies until a majority has accepted one token, or no majority can.
+func (e *election) run(ctx context.Context) (token uint64, won bool) {
+	quorum := e.group.quorum
+	for r := range e.replies(ctx) {
+		e.count(ctx, r)
+		if token, won := e.winner(); won {
+			return token, true
+		}
+		if e.votes >= quorum {
+			e.raise(ctx)
+		} else if len(e.refusals)+len(e.quarantines)+e.finished >= quorum && e.turnout() >= quorum {
+			break
+		}
+	}
+	return 0, false
+}
+
+func (e *election) turnout() int { return e.votes + len(e.refusals) + e.finished }
+
+func (e *election) count(ctx context.Context, r *reply) {
+	g, b := e.group, &e.ballots[r.from.index]
+	if r.raised {
+		b.token = max(b.token, r.Token)
+		return
+	}
+	b.declined = r.Status != script.OK && !r.Stray
+	switch r.Status {
+	case script.OK:
+		b.token = r.Token
+		e.votes++
+	case script.Late: // the server hung, or its clock was set forward
+		if !b.retried {
+			b.retried, b.declined = true, false
+			e.awaited++
+			e.request(ctx, r.from)
+		}
+	case script.Finished:
+		e.finished++
+	case script.Quarantined:
+		e.quarantines = append(e.quarantines, r.Remaining)
+	case script.Unmarked: // it was flushed, or its clock was set back
+		e.quarantines = append(e.quarantines, g.Quarantine)
+		g.post(r.from, g.Store.Mark(g.Durable))
+	default:
+		e.refusals = append(e.refusals, r)
+	}
+}
+
+// winner returns the token that a majority has accepted, unless a greater one is being written back.
+func (e *election) winner() (token uint64, ok bool) {
+	accepted := make(map[uint64]int)
+	for _, b := range e.ballots {
+		if accepted[b.token]++; b.token >= max(e.target, 1) && accepted[b.token] == e.group.quorum {
+			return b.token, true
+		}
+	}
+	return 0, false
+}
+
+// raise writes the greatest token back to the servers that voted with a smaller one.
+func (e *election) raise(ctx context.Context) {
+	if e.target == 0 {
+		e.awaited, e.timer = e.group.quorum, nil // this takes another round trip
+	}
+	for _, b := range e.ballots {
+		e.target = max(e.target, b.token)
+	}
+	for i, b := range e.ballots {
+		if b.token != 0 && max(b.token, b.raisedTo) < e.target {
+			e.ballots[i].raisedTo = e.target
+			e.send(ctx, e.group.Store.Raise(e.vote, e.target), &reply{from: e.group.servers[i], raised: true})
+		}
+	}
+}
+
+// allRefusals includes the refusals that have arrived since the election was won.
+func (e *election) allRefusals() []*reply {
+	for len(e.inbox) > 0 {
+		switch r := <-e.inbox; r.Status {
+		case script.Held, script.Queued:
+			e.refusals = append(e.refusals, r)
+		case script.Unmarked:
+			e.group.post(r.from, e.group.Store.Mark(e.group.Durable))
+		}
+	}
+	return e.refusals
+}
+
+// verdict is the result of an attempt.
+type verdict struct {
+	waiting.Outcome
+	split     bool // no request can have a majority
+	uncertain bool // whether one has depends on servers that did not reply
+}
+
+// verdict explains an election that was not won.
+func (e *election) verdict(ctx context.Context) (v verdict, _ error) {
+	g := e.group
+	switch short := g.quorum - e.turnout(); {
+	case e.finished >= g.quorum:
+		return v, waiting.ErrFinished
+	case short > len(e.quarantines), ctx.Err() != nil:
+		return v, e.noQuorum(ctx, e.turnout())
+	case short > 0:
+		slices.Sort(e.quarantines)
+		left := e.quarantines[short-1]
+		reason := fmt.Errorf("new or restarted Redlock servers are quarantined, and grant nothing for another %v",
+			left.Round(time.Millisecond))
+		if e.vote.Mode != script.Once && !g.warned.Swap(true) {
+			g.Logger.WarnContext(ctx, reason.Error())
+		}
+		v.Refusal, v.Delay = backend.Unavailable(reason), waiting.Delay(left, 1)
+		return v, nil
+	}
+	return e.held(), nil
+}
+
+// held describes the rival with the most votes.
+func (e *election) held() (v verdict) {
+	quorum, held := e.group.quorum, &locker.HeldError{Key: e.vote.Key}
+	freeIn := make([]time.Duration, e.votes)
+	rivals := make(map[string]int) // by ID; "" counts votes that are reserved for a waiter
+	most, position := 0, 1
+	for _, r := range e.refusals {
+		freeIn, position = append(freeIn, r.Remaining), max(position, r.Position)
+		if rivals[r.ID]++; r.ID != "" && rivals[r.ID] > most {
+			most = rivals[r.ID]
+			_, held.Holder = script.SplitLabel(r.Label)
+		}
+	}
+	if slices.Sort(freeIn); len(freeIn) >= quorum {
+		held.Remaining = freeIn[quorum-1]
+	}
+	v.Refusal, v.Delay = held, waiting.Delay(held.Remaining, position)
+	if rivals[""] == 0 && most < quorum {
+		unheard := len(e.ballots) - len(freeIn)
+		v.split = most+unheard < quorum
+		v.uncertain = !v.split
+	}
+	if v.split {
+		v.Delay = splitDelay * time.Duration(1+rand.N(min(position, 50)))
+	}
+	return v
+}

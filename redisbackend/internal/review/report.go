@@ -1,0 +1,138 @@
+package review
+
+import (
+	"fmt"
+	"slices"
+	"strings"
+
+	"github.com/locker/locker"
+	"github.com/locker/locker/redisbackend/internal/transport"
+)
+
+// Report describes the servers that replied.
+type Report struct {
+	examiner Examiner
+	servers  []Server
+	missing  int
+}
+
+// NeedsPinning reports whether a server may evict keys that have an expiry, and only those.
+func NeedsPinning(info transport.Info) bool {
+	policy := info.Field("maxmemory_policy")
+	return policy != "noeviction" && !strings.HasPrefix(policy, "allkeys-")
+}
+
+// NeedsPinning reports whether held locks must be pinned on any server.
+func (r Report) NeedsPinning() bool {
+	return slices.ContainsFunc(r.servers, func(s Server) bool { return NeedsPinning(s.info) })
+}
+
+// Publishes reports whether scripts can publish events on all servers.
+func (r Report) Publishes() bool {
+	return !slices.ContainsFunc(r.servers, func(s Server) bool { return s.refused["PUBLISH"] })
+}
+
+// EvictionRisks returns a finding for each server that may evict held locks.
+func (r Report) EvictionRisks() []locker.Finding {
+	return slices.DeleteFunc(r.topic("eviction", r.eviction), func(f locker.Finding) bool {
+		return f.Severity == locker.SeverityOK
+	})
+}
+
+// Findings returns the findings on all topics.
+func (r Report) Findings() []locker.Finding {
+	findings := slices.Concat(r.topic("eviction", r.eviction), r.topic("persistence", r.persistence),
+		r.topic("permissions", r.permissions))
+	if !r.examiner.Redlock {
+		findings = append(findings, r.topic("replicas", r.replicas)...)
+	}
+	if r.missing > 0 {
+		findings = append(findings, locker.Finding{
+			Topic: "servers", Severity: locker.SeverityWarning,
+			Message: fmt.Sprintf("%d of %d servers did not respond", r.missing, r.missing+len(r.servers)),
+		})
+	}
+	return findings
+}
+
+// topic returns one finding if all servers agree, and otherwise one for each server.
+func (r Report) topic(name string, assess func(Server) (locker.Severity, string)) (findings []locker.Finding) {
+	for _, s := range r.servers {
+		severity, message := assess(s)
+		findings = append(findings, locker.Finding{Topic: name, Severity: severity, Message: message})
+	}
+	if distinct := slices.Compact(slices.Clone(findings)); len(distinct) == 1 {
+		return distinct
+	}
+	for i, s := range r.servers {
+		findings[i].Message = s.addr + ": " + findings[i].Message
+	}
+	return findings
+}
+
+func (Report) eviction(s Server) (locker.Severity, string) {
+	const advice = "; use noeviction or a volatile-* policy"
+	policy := s.info.Field("maxmemory_policy")
+	setting := "maxmemory-policy is " + policy
+	switch {
+	case policy == "noeviction":
+		return locker.SeverityOK, setting
+	case strings.HasPrefix(policy, "volatile-"):
+		return locker.SeverityOK, setting + "; held locks are stored without an expiry, so they are not evicted"
+	case !strings.HasPrefix(policy, "allkeys-"):
+		return locker.SeverityWarning, "maxmemory-policy is unknown, so held locks may be evicted" + advice
+	case s.info.Field("maxmemory") == "0":
+		return locker.SeverityWarning, setting + ", so held locks can be evicted once maxmemory is set" + advice
+	}
+	return locker.SeverityUnsafe, setting + ", so a held lock can be evicted and granted twice" + advice
+}
+
+func (r Report) persistence(s Server) (locker.Severity, string) {
+	switch appendOnly := s.info.Field("aof_enabled"); {
+	case r.examiner.Redlock && !r.examiner.Durable:
+		return locker.SeverityOK, "not required: a server that restarts is quarantined"
+	case appendOnly == "0":
+		return locker.SeverityWarning, "appendonly is no, so a restart can free held locks"
+	case appendOnly == "" || s.fsync == "":
+		return locker.SeverityWarning, "appendfsync is unknown; unless it is always, a crash can free held locks"
+	case s.fsync != "always":
+		return locker.SeverityWarning, "appendfsync is " + s.fsync + ", so a crash can free held locks; always prevents that"
+	}
+	return locker.SeverityOK, "appendonly is yes and appendfsync is always"
+}
+
+func (r Report) replicas(s Server) (locker.Severity, string) {
+	connected, required := s.info.Int("connected_slaves"), r.examiner.Replicas
+	counts := fmt.Sprintf("%d connected and %d required to confirm", connected, required)
+	switch {
+	case s.info.Field("connected_slaves") == "":
+		return locker.SeverityWarning, "the number of replicas is unknown; a failover may free held locks"
+	case connected > required:
+		return locker.SeverityWarning, fmt.Sprintf("%s, so a failover can free held locks; replicas=%d prevents that", counts, connected)
+	case connected < required:
+		return locker.SeverityWarning, counts + ", so no lock can be granted or renewed"
+	}
+	return locker.SeverityOK, counts
+}
+
+func (Report) permissions(s Server) (locker.Severity, string) {
+	var problems []string
+	if s.noKeys {
+		problems = append(problems, "the user may not access all keys under the prefix")
+	}
+	for _, command := range []string{"PUBLISH", "SUBSCRIBE"} {
+		if s.refused[command] {
+			problems = append(problems, command+" is refused, so waiters poll and a broken lock is noticed at its next renewal")
+		}
+	}
+	if s.refused["SCAN"] {
+		problems = append(problems, "SCAN is refused, so locks cannot be listed")
+		if NeedsPinning(s.info) {
+			problems = append(problems, "the keys of crashed holders are not reclaimed")
+		}
+	}
+	if len(problems) > 0 {
+		return locker.SeverityWarning, strings.Join(problems, "; ")
+	}
+	return locker.SeverityOK, "all commands that locks use are allowed"
+}

@@ -1,0 +1,140 @@
+// Package review examines Redis servers: whether locks can work there, and which settings weaken
+// them.
+package review
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"net"
+	"slices"
+	"strings"
+
+	"github.com/redis/go-redis/v9"
+
+	"github.com/locker/locker/internal/backend"
+	"github.com/locker/locker/redisbackend/internal/script"
+	"github.com/locker/locker/redisbackend/internal/transport"
+)
+
+// Server is what one server has revealed about itself.
+type Server struct {
+	addr    string
+	info    transport.Info  // empty if INFO is refused
+	refused map[string]bool // optional commands
+	noKeys  bool            // the user may not access all keys under the prefix
+	fsync   string          // the setting appendfsync, if known
+}
+
+// Examiner holds the settings that servers are checked against.
+type Examiner struct {
+	Store    *script.Store
+	Replicas int  // that must confirm
+	Failover bool // a replica may have been the primary a moment ago
+	Redlock  bool
+	Durable  bool // Redlock relies on the servers' disks
+	Thorough bool // also try CONFIG GET, SCAN and SUBSCRIBE
+}
+
+// Examine checks the servers. It fails if locks cannot work on one of them, or if too few reply.
+func (e Examiner) Examine(ctx context.Context, nodes []*transport.Node) (Report, error) {
+	need := 1
+	if e.Redlock {
+		need = len(nodes)/2 + 1
+	}
+	servers, errs := transport.Survey[Server]{Ask: e.examine, Need: need}.Run(ctx, nodes)
+	switch err := transport.Permanent(errs); {
+	case err != nil:
+		return Report{}, err
+	case len(servers) >= need:
+		slices.SortFunc(servers, func(a, b Server) int { return cmp.Compare(a.addr, b.addr) })
+		return Report{examiner: e, servers: servers, missing: len(nodes) - len(servers)}, nil
+	case e.Redlock:
+		return Report{}, fmt.Errorf("%d of %d servers can be reached, and %d are needed: %w",
+			len(servers), len(nodes), need, transport.Join(errs))
+	}
+	return Report{}, transport.Join(errs)
+}
+
+func (e Examiner) examine(ctx context.Context, n *transport.Node) (Server, error) {
+	return transport.Query(ctx, n, func(ctx context.Context, client redis.UniversalClient) (Server, error) {
+		source, sha := script.Probe()
+		keys := []string{e.Store.ProbeKey()}
+		pipe := client.Pipeline()
+		ping, info := pipe.Ping(ctx), pipe.Info(ctx)
+		required := []*redis.Cmd{
+			pipe.Eval(ctx, source, keys, e.Store.Channel()),
+			pipe.EvalSha(ctx, sha, keys, e.Store.Channel()),
+		}
+		if e.Replicas > 0 {
+			required = append(required, pipe.Do(ctx, "wait", 0, 1))
+		}
+		if _, err := pipe.Exec(ctx); ping.Err() != nil || err != nil && !transport.IsReply(err) {
+			return Server{}, err
+		}
+		s := Server{addr: n.Addr, info: transport.Info(info.Val()), refused: make(map[string]bool)}
+		err := cmp.Or(e.checkRole(s.info), s.checkCommands(required))
+		if err == nil && e.Thorough {
+			s.tryOptional(ctx, client, e.Store.Channel())
+		}
+		return s, err
+	})
+}
+
+func (e Examiner) checkRole(info transport.Info) error {
+	var major, minor int
+	version := info.Field("redis_version")
+	if _, err := fmt.Sscanf(version, "%d.%d", &major, &minor); err == nil && (major < 6 || major == 6 && minor < 2) {
+		return fmt.Errorf("the server is Redis %s, and 6.2 or later is required", version)
+	}
+	if cmp.Or(info.Field("redis_mode"), info.Field("server_mode")) == "sentinel" {
+		return errors.New("the server is a Sentinel: write redis+sentinel://host/NAME, with the primary's name")
+	}
+	if role := info.Field("role"); role == "" || role == "master" {
+		return nil
+	}
+	err := fmt.Errorf("the server is a read-only replica of %s",
+		net.JoinHostPort(info.Field("master_host"), info.Field("master_port")))
+	if e.Failover {
+		return backend.Unavailable(err)
+	}
+	return err
+}
+
+// checkCommands looks for refusals among the commands, of which the first is the probe script.
+// Other errors, such as a redirect or a lack of memory, say nothing about later calls.
+func (s *Server) checkCommands(cmds []*redis.Cmd) error {
+	var missing []string
+	for _, cmd := range cmds {
+		switch err := cmd.Err(); {
+		case transport.HasCode(err, "NOPERM") && strings.Contains(err.Error(), "to access"):
+			s.noKeys = true // the user may be limited to certain locks
+		case err != nil && transport.IsRefusal(err.Error()):
+			missing = append(missing, strings.ToUpper(cmd.Name()))
+		}
+	}
+	failures, _ := cmds[0].StringSlice()
+	for ; len(failures) >= 2; failures = failures[2:] {
+		switch command, message := failures[0], failures[1]; {
+		case !transport.IsRefusal(message):
+		case command == "PUBLISH":
+			s.refused[command] = true
+		default:
+			missing = append(missing, command)
+		}
+	}
+	if len(missing) > 0 {
+		return fmt.Errorf("the server refuses commands that locks need: %s", strings.Join(missing, ", "))
+	}
+	return nil
+}
+
+func (s *Server) tryOptional(ctx context.Context, client redis.UniversalClient, channel string) {
+	s.fsync = client.ConfigGet(ctx, "appendfsync").Val()["appendfsync"]
+	s.refused["SCAN"] = transport.IsReply(client.Scan(ctx, 0, "", 1).Err())
+	sub := client.Subscribe(ctx, channel)
+	defer sub.Close()
+	_, err := sub.ReceiveTimeout(ctx, transport.DefaultTimeout)
+	s.refused["SUBSCRIBE"] = transport.IsReply(err)
+}

@@ -1,0 +1,12 @@
+-- See Store.Forget.
+local lock = load()
+
+if lock.held or redis.call('ZCOUNT', seen, now - WAITER_TIMEOUT, '+inf') > 0 then
+  return reply('held')
+end
+first_waiter() -- empties the queue
+if lock.exists then
+  retention = TOMBSTONE_TTL
+  overwrite(lock)
+end
+return reply('ok')

@@ -1,0 +1,8 @@
+-- See Store.Reclaim.
+local lock = load()
+
+if lock.held or lock.covers ~= PINNED then
+  return reply('skipped')
+end
+overwrite(lock)
+return reply('ok')

@@ -1,0 +1,77 @@
+package script
+
+import (
+	"fmt"
+	"strconv"
+	"strings"
+	"time"
+)
+
+// Status is the outcome of a script.
+type Status string
+
+// The outcomes.
+const (
+	OK          Status = "ok"
+	Held        Status = "held"        // another request holds the lock or is ahead in the queue
+	Queued      Status = "queued"      // like Held, and this call added the request to the queue
+	Lost        Status = "lost"        // the request does not hold the lock
+	Finished    Status = "finished"    // the request was released or withdrawn, or has expired
+	Skipped     Status = "skipped"     // there was nothing to do
+	Undeclared  Status = "undeclared"  // the script needs the tombstone of Reply.ID; see Call.Declare
+	Late        Status = "late"        // the call arrived after Vote.ServeBy
+	Quarantined Status = "quarantined" // the server does not vote for Reply.Remaining
+	Unmarked    Status = "unmarked"    // the server does not vote before a call of Store.Mark
+)
+
+// Time is a reading of a server's clock, in microseconds since 1970.
+type Time int64
+
+// Add returns t+d.
+func (t Time) Add(d time.Duration) Time { return t + Time(d.Microseconds()) }
+
+func (t Time) String() string { return strconv.FormatInt(int64(t), 10) }
+
+// Reply is the result of a script. Fields that do not apply are zero.
+type Reply struct {
+	Status    Status
+	Now       Time
+	Token     uint64
+	Remaining time.Duration // of the holder's lease
+	Position  int           // of the request in the queue, from 1
+	Waiters   int
+	ID, Label string // of the holder
+}
+
+// ParseReply decodes the value that the Lua function reply returns.
+func ParseReply(value any) (Reply, error) {
+	fields, _ := value.([]any)
+	r := Reply{
+		Status:    Status(Field[string](fields, 0)),
+		Now:       Time(Field[int64](fields, 1)),
+		Token:     uint64(Field[int64](fields, 2)),
+		Remaining: time.Duration(Field[int64](fields, 3)) * time.Microsecond,
+		Position:  int(Field[int64](fields, 4)),
+		Waiters:   int(Field[int64](fields, 5)),
+		ID:        Field[string](fields, 6),
+		Label:     Field[string](fields, 7),
+	}
+	if r.Status == "" || r.Now == 0 {
+		return Reply{}, fmt.Errorf("unexpected script reply %#v", value)
+	}
+	return r, nil
+}
+
+// Field returns element i of an array reply, or the zero value if it is missing or of another type.
+func Field[T string | int64 | []any](fields []any, i int) (value T) {
+	if i < len(fields) {
+		value, _ = fields[i].(T)
+	}
+	return value
+}
+
+// IsForeignKey reports whether a script failed because its key holds something other than a lock.
+func IsForeignKey(err error) bool {
+	return err != nil &&
+		(strings.Contains(err.Error(), "WRONGTYPE") || strings.Contains(err.Error(), "does not hold a lock"))
+}

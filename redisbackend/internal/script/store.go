@@ -1,0 +1,83 @@
+package script
+
+import (
+	"crypto/rand"
+	"fmt"
+	"strconv"
+	"strings"
+	"sync/atomic"
+	"time"
+	"unicode"
+)
+
+// Store names the keys under one prefix and builds one Locker's calls.
+type Store struct {
+	prefix    string
+	channel   string
+	retention string
+	pinned    atomic.Bool
+}
+
+// NewStore returns a Store with a channel of its own.
+func NewStore(prefix string, retention time.Duration) (*Store, error) {
+	invalid := func(r rune) bool { return r == '{' || r == '}' || unicode.IsSpace(r) || unicode.IsControl(r) }
+	if len(prefix) > 128 || strings.ContainsFunc(prefix, invalid) {
+		return nil, fmt.Errorf("invalid prefix %q: use at most 128 bytes, without spaces or braces", prefix)
+	}
+	if retention < TombstoneTTL {
+		return nil, fmt.Errorf("retention %v is too short: the minimum is %v", retention, TombstoneTTL)
+	}
+	return &Store{prefix: prefix, channel: prefix + "notices:" + rand.Text()[:16], retention: micros(retention)}, nil
+}
+
+// Channel returns the channel on which scripts publish events for this Store's requests.
+func (s *Store) Channel() string { return s.channel }
+
+// Pin makes later calls store held locks without an expiry, out of reach of the volatile-*
+// eviction policies. Locks that are never released then need [Store.Reclaim].
+func (s *Store) Pin() { s.pinned.Store(true) }
+
+// Pinned reports whether Pin was called.
+func (s *Store) Pinned() bool { return s.pinned.Load() }
+
+var (
+	escapeName    = strings.NewReplacer("%", "%25", "{", "%7B", "}", "%7D")
+	unescapeName  = strings.NewReplacer("%25", "%", "%7B", "{", "%7D", "}")
+	escapePattern = strings.NewReplacer(`\`, `\\`, "*", `\*`, "?", `\?`, "[", `\[`, "]", `\]`)
+)
+
+// stateKey puts the lock's name in a hash tag, which keeps its keys in one cluster slot.
+func (s *Store) stateKey(name string) string { return s.prefix + "{" + escapeName.Replace(name) + "}" }
+
+func tombstoneKey(state, id string) string { return state + ":gone:" + id }
+
+// ProbeKey returns a key for [Probe]. No lock's name is escaped to it.
+func (s *Store) ProbeKey() string { return s.prefix + "{%probe}" }
+
+// Pattern returns a SCAN pattern that matches the state keys.
+func (s *Store) Pattern() string { return escapePattern.Replace(s.prefix) + "{*}" }
+
+// Name returns the name of the lock whose state is at key.
+func (s *Store) Name(key string) (name string, ok bool) {
+	name = unescapeName.Replace(strings.TrimSuffix(strings.TrimPrefix(key, s.prefix+"{"), "}"))
+	return name, s.stateKey(name) == key
+}
+
+// call builds a call that declares all keys of a lock, as state.lua lists them.
+func (s *Store) call(script Script, name, id string, args ...string) Call {
+	state := s.stateKey(name)
+	return Call{
+		Script: script,
+		Keys:   []string{state, state + ":order", state + ":seen", tombstoneKey(state, id), tombstoneKey(state, "")},
+		Args:   append([]string{id, s.channel, s.retention, strconv.FormatBool(s.Pinned())}, args...),
+	}
+}
+
+// micros formats d in microseconds, rounded up.
+func micros(d time.Duration) string {
+	n := d.Microseconds()
+	if d%time.Microsecond > 0 {
+		n++
+	}
+	return strconv.FormatInt(n, 10)
+}

@@ -1,0 +1,129 @@
+package topology
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"net"
+	"slices"
+	"strings"
+
+	"github.com/redis/go-redis/v9"
+
+	"github.com/locker/locker/internal/backend"
+	"github.com/locker/locker/redisbackend/internal/script"
+	"github.com/locker/locker/redisbackend/internal/transport"
+)
+
+const slotCount = 16384
+
+// layout is one server's view of a cluster. It does not change once it is in use.
+type layout struct {
+	slots     []redis.ClusterSlot // sorted, each with at least one node
+	primaries []string
+	addrs     []string // of primaries and replicas
+	ids       []string
+	epoch     int
+	down      bool
+}
+
+func newLayout(slots []redis.ClusterSlot) (*layout, error) {
+	l := &layout{}
+	for _, slot := range slots {
+		for i, node := range slot.Nodes {
+			if i == 0 {
+				l.slots, l.primaries = append(l.slots, slot), append(l.primaries, node.Addr)
+			}
+			l.addrs, l.ids = append(l.addrs, node.Addr), append(l.ids, node.ID)
+		}
+	}
+	if len(l.slots) == 0 {
+		return nil, backend.Unavailable(errors.New("the cluster is down: no slots are assigned"))
+	}
+	slices.SortFunc(l.slots, func(a, b redis.ClusterSlot) int { return cmp.Compare(a.Start, b.Start) })
+	l.primaries, l.addrs, l.ids = unique(l.primaries), unique(l.addrs), unique(l.ids)
+	return l, nil
+}
+
+func unique(list []string) []string {
+	slices.Sort(list)
+	return slices.Compact(list)
+}
+
+// readLayout queries the server at origin.
+func readLayout(ctx context.Context, pipe redis.Pipeliner, origin string) (*layout, error) {
+	info, slots := pipe.ClusterInfo(ctx), pipe.Do(ctx, "cluster", "slots")
+	_, _ = pipe.Exec(ctx) // CLUSTER INFO is optional
+	entries, err := slots.Slice()
+	if err != nil {
+		return nil, err
+	}
+	l, err := newLayout(parseSlots(entries, origin))
+	if err != nil {
+		return nil, err
+	}
+	l.epoch = transport.Info(info.Val()).Int("cluster_current_epoch")
+	l.down = transport.Info(info.Val()).Field("cluster_state") == "fail"
+	return l, nil
+}
+
+// parseSlots decodes CLUSTER SLOTS, where a host is null if the cluster hides its endpoints.
+func parseSlots(entries []any, origin string) (slots []redis.ClusterSlot) {
+	for i := range entries {
+		entry := script.Field[[]any](entries, i)
+		slot := redis.ClusterSlot{Start: int(script.Field[int64](entry, 0)), End: int(script.Field[int64](entry, 1))}
+		for j := 2; j < len(entry); j++ {
+			node := script.Field[[]any](entry, j)
+			host, port, id := script.Field[string](node, 0), script.Field[int64](node, 1), script.Field[string](node, 2)
+			slot.Nodes = append(slot.Nodes, redis.ClusterNode{ID: id, Addr: nodeAddr(host, fmt.Sprint(port), origin)})
+		}
+		slots = append(slots, slot)
+	}
+	return slots
+}
+
+// redirectTarget returns the address in a MOVED or ASK reply, where IPv6 hosts have no brackets.
+func redirectTarget(reply error, origin string) string {
+	text := reply.Error()
+	target := text[strings.LastIndexByte(text, ' ')+1:]
+	colon := strings.LastIndexByte(target, ':')
+	return nodeAddr(strings.Trim(target[:max(colon, 0)], "[]"), target[colon+1:], origin)
+}
+
+// nodeAddr joins host and port. An unknown host is that of the server that reported it.
+func nodeAddr(host, port, origin string) string {
+	if host == "" || host == "?" {
+		host, _, _ = net.SplitHostPort(origin)
+	}
+	return net.JoinHostPort(host, port)
+}
+
+// sameCluster reports whether two layouts share a node ID. A cluster has no ID of its own.
+func (l *layout) sameCluster(other *layout) bool {
+	return slices.ContainsFunc(l.ids, func(id string) bool { return slices.Contains(other.ids, id) })
+}
+
+func (l *layout) succeeds(known *layout) bool { return l.sameCluster(known) && l.epoch >= known.epoch }
+
+// owner returns the address of a slot's primary, or of a neighbor if the slot is unassigned.
+func (l *layout) owner(slot int) string {
+	i, _ := slices.BinarySearchFunc(l.slots, slot, func(s redis.ClusterSlot, slot int) int {
+		return cmp.Compare(s.End, slot)
+	})
+	return l.slots[min(i, len(l.slots)-1)].Nodes[0].Addr
+}
+
+// Slot returns the cluster slot of a key with a hash tag: the tag's CRC-16/XMODEM, modulo 16384.
+func Slot(key string) int {
+	_, tag, _ := strings.Cut(key, "{")
+	tag, _, _ = strings.Cut(tag, "}")
+	var crc uint16
+	for _, b := range []byte(tag) {
+		crc ^= uint16(b) << 8
+		for range 8 {
+			crc = crc<<1 ^ 0x1021*(crc>>15)
+		}
+	}
+	return int(crc % slotCount)
+}

@@ -1,0 +1,80 @@
+// Package topology finds the primary that serves a lock: a single server, the primary that
+// Sentinels name, or the owner of a cluster slot.
+package topology
+
+import (
+	"context"
+	"errors"
+	"time"
+
+	"github.com/locker/locker"
+	"github.com/locker/locker/internal/backend"
+	"github.com/locker/locker/redisbackend/internal/notify"
+	"github.com/locker/locker/redisbackend/internal/script"
+	"github.com/locker/locker/redisbackend/internal/transport"
+)
+
+// Router sends each call to the primary that has its key.
+type Router interface {
+	notify.Source
+	Do(ctx context.Context, call script.Call) (transport.Result, error)
+	// Primaries returns the servers that together have all keys.
+	Primaries(ctx context.Context) ([]*transport.Node, error)
+	// Failover describes what happens when a primary fails.
+	Failover() Failover
+	Close()
+}
+
+// Failover describes a topology at the time it was opened.
+type Failover struct {
+	Automatic  bool // a replica is known to take over
+	Candidates int  // the most replicas that a primary has, up or down; 0 if unknown
+}
+
+const (
+	minRefresh = 100 * time.Millisecond // between two reloads of a topology
+	maxRefresh = 10 * time.Second
+)
+
+// refresher reloads a topology in the background, periodically and on request.
+type refresher chan struct{}
+
+func (r refresher) request() {
+	select {
+	case r <- struct{}{}:
+	default:
+	}
+}
+
+func (r refresher) start(gate *backend.Gate, reload func(context.Context) error) {
+	gate.Go(func(ctx context.Context) {
+		ticker := time.NewTicker(maxRefresh)
+		defer ticker.Stop()
+		for transport.Sleep(ctx, minRefresh) {
+			select {
+			case <-r:
+			case <-ticker.C:
+			case <-ctx.Done():
+				return
+			}
+			_ = reload(ctx) // the known topology stays in use, and calls report their own errors
+		}
+	})
+}
+
+// do makes a call on n, and requests a reload if n seems to have failed.
+func (r refresher) do(ctx context.Context, n *transport.Node, call script.Call) (transport.Result, error) {
+	res, err := n.Do(ctx, call)
+	if errors.Is(err, locker.ErrUnavailable) || err != nil && n.Hung() {
+		r.request()
+	}
+	return res, err
+}
+
+func dialAll(cfg transport.Config, addrs []string) []*transport.Node {
+	nodes := make([]*transport.Node, len(addrs))
+	for i, addr := range addrs {
+		nodes[i] = transport.Dial(cfg.At(addr))
+	}
+	return nodes
+}

@@ -1,0 +1,89 @@
+package topology
+
+import (
+	"context"
+	"errors"
+	"testing"
+
+	"github.com/redis/go-redis/v9"
+
+	"github.com/locker/locker/internal/backend"
+	"github.com/locker/locker/redisbackend/internal/transport"
+)
+
+func TestMostReplicasCountsFailedOnes(t *testing.T) {
+	const nodes = `a 127.0.0.1:1@2 myself,master - 0 0 1 connected 0-8191
+b 127.0.0.1:3@4 master - 0 0 2 connected 8192-16383
+c 127.0.0.1:5@6 slave a 0 0 1 connected
+d 127.0.0.1:7@8 slave,fail a 1 1 1 disconnected
+e 127.0.0.1:9@10 slave b 0 0 2 connected
+`
+	if most := mostReplicas(nodes); most != 2 {
+		t.Errorf("%d replicas, want 2", most)
+	}
+}
+
+func TestChoose(t *testing.T) {
+	view := func(id string, epoch int) *layout {
+		return &layout{slots: make([]redis.ClusterSlot, 1), ids: []string{id}, epoch: epoch}
+	}
+	known, older, newer, foreign := view("a", 5), view("a", 1), view("a", 6), view("b", 50)
+	for name, c := range map[string]struct {
+		found []*layout
+		seeds int
+		want  *layout
+	}{
+		"one stale seed":      {[]*layout{older}, 1, nil},
+		"restored":            {[]*layout{older, older}, 2, older},
+		"rebuilt":             {[]*layout{foreign}, 1, foreign},
+		"only a former seed":  {[]*layout{foreign}, 3, nil},
+		"outvoted former one": {[]*layout{foreign, older, newer}, 3, newer},
+	} {
+		if got, err := choose(known, c.found, c.seeds); got != c.want {
+			t.Errorf("%s: got %+v, %v; want %+v", name, got, err, c.want)
+		}
+	}
+}
+
+func TestRedirectTarget(t *testing.T) {
+	for reply, want := range map[string]string{
+		"MOVED 1 node:7000": "node:7000", "ASK 1 ::1:7000": "[::1]:7000", "ASK 1 :7000": "origin:7000",
+	} {
+		if got := redirectTarget(errors.New(reply), "origin:1"); got != want {
+			t.Errorf("%q leads to %q, want %q", reply, got, want)
+		}
+	}
+}
+
+// staleSentinel is a hook that reports an old primary, or hangs.
+type staleSentinel struct{ hangs bool }
+
+func (staleSentinel) DialHook(next redis.DialHook) redis.DialHook          { return next }
+func (staleSentinel) ProcessHook(next redis.ProcessHook) redis.ProcessHook { return next }
+func (s staleSentinel) ProcessPipelineHook(redis.ProcessPipelineHook) redis.ProcessPipelineHook {
+	return func(ctx context.Context, cmds []redis.Cmder) error {
+		if s.hangs {
+			<-ctx.Done()
+			return ctx.Err()
+		}
+		cmds[0].(*redis.MapStringStringCmd).SetVal(map[string]string{"config-epoch": "4"})
+		cmds[1].(*redis.StringSliceCmd).SetVal([]string{"old", "6379"})
+		return nil
+	}
+}
+
+func TestLowerEpochNeedsAllSentinels(t *testing.T) {
+	for replying, want := range map[int]string{1: "new:6379", 3: "old:6379"} {
+		s := &sentinel{gate: backend.NewGate()}
+		s.sentinels = dialAll(transport.Config{NewClient: func(opts *redis.Options) *redis.Client {
+			client := redis.NewClient(opts)
+			client.AddHook(staleSentinel{hangs: len(opts.Addr) > replying})
+			return client
+		}}, []string{"s", "ss", "sss"})
+		s.adopt(sentinelView{primary: "new:6379", epoch: 5}, 5)
+		if err := s.reload(t.Context()); err != nil || s.primary.Addr != want {
+			t.Errorf("with %d replies the primary is %s (%v), want %s", replying, s.primary.Addr, err, want)
+		}
+		s.Close()
+	}
+}

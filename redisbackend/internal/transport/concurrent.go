@@ -1,0 +1,81 @@
+package transport
+
+import (
+	"context"
+	"math/rand/v2"
+	"sync"
+	"time"
+)
+
+// Survey queries several servers at once, without waiting long for those that hang.
+type Survey[T any] struct {
+	Ask func(context.Context, *Node) (T, error)
+	// Need is the number of replies after which the other servers get only a short time.
+	Need int
+	// Enough, if not nil, ends the survey as soon as it returns true.
+	Enough func([]T) bool
+}
+
+// Run returns the replies, and the errors of the servers that failed before the survey ended.
+func (s Survey[T]) Run(ctx context.Context, nodes []*Node) (replies []T, errs []error) {
+	var asking sync.WaitGroup
+	defer asking.Wait()
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	began, done := time.Now(), make(chan outcome[T], len(nodes))
+	for _, n := range nodes {
+		asking.Go(func() {
+			value, err := s.Ask(ctx, n)
+			if err != nil {
+				err = n.Blame(err)
+			}
+			done <- outcome[T]{value, err}
+		})
+	}
+	var late <-chan time.Time
+	for range nodes {
+		select {
+		case <-late:
+			return replies, errs
+		case o := <-done:
+			if o.err != nil {
+				errs = append(errs, o.err)
+				continue
+			}
+			replies = append(replies, o.value)
+		}
+		if s.Enough != nil && s.Enough(replies) {
+			break
+		}
+		if len(replies) == s.Need {
+			late = time.NewTimer(max(slowReply, time.Since(began))).C
+		}
+	}
+	return replies, errs
+}
+
+// Each calls f concurrently for all items, a batch at a time, so that its calls share round trips.
+func Each[T any](items []T, f func(i int, item T)) {
+	var running sync.WaitGroup
+	for i, item := range items {
+		running.Go(func() { f(i, item) })
+		if (i+1)%maxBatch == 0 {
+			running.Wait()
+		}
+	}
+	running.Wait()
+}
+
+// Sleep waits for d, and reports whether ctx is still live.
+func Sleep(ctx context.Context, d time.Duration) bool {
+	timer := time.NewTimer(d)
+	defer timer.Stop()
+	select {
+	case <-timer.C:
+	case <-ctx.Done():
+	}
+	return ctx.Err() == nil
+}
+
+// Jitter returns a random duration between d/2 and d.
+func Jitter(d time.Duration) time.Duration { return d/2 + rand.N(d/2) }

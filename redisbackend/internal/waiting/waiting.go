@@ -1,0 +1,158 @@
+// Package waiting holds the polling loop of Acquire, for one server and for Redlock.
+package waiting
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"math/rand/v2"
+	"time"
+
+	"github.com/locker/locker"
+	"github.com/locker/locker/redisbackend/internal/script"
+	"github.com/locker/locker/redisbackend/internal/transport"
+)
+
+const (
+	// Waiters poll every minPoll to maxPoll. That keeps their place and covers lost wake-ups.
+	minPoll, maxPoll = 1250 * time.Millisecond, 1500 * time.Millisecond
+	// FastPoll is the interval for a waiter that gets no wake-ups. It is well within script.Grace.
+	FastPoll = script.Grace / 2
+	// Fallback is the longest delay that a lost wake-up or a dead waiter causes.
+	Fallback = maxPoll + 2*script.Grace + 300*time.Millisecond
+
+	// pollTimeout bounds a poll, whose connection may be dead. It doubles after a failure, because
+	// the network may just be slow.
+	pollTimeout = 1500 * time.Millisecond
+	retryDelay  = 300 * time.Millisecond
+	// An Acquire survives an outage this long; see Loop.tolerance.
+	shortOutage, longOutage = 4500 * time.Millisecond, time.Minute
+	// gatherTime is how long a waiter that one server has woken waits for the others.
+	gatherTime = 5 * time.Millisecond
+)
+
+// ErrFinished is the error for a request that the server has already seen end.
+var ErrFinished = errors.New("the request was already released, withdrawn or expired: retry with a new ID")
+
+// Outcome is the result of a poll that got a reply.
+type Outcome struct {
+	Lease   locker.Lease
+	Refusal error         // why the lock was not granted; nil if it was
+	Delay   time.Duration // until the next poll
+	Stray   bool          // a copy of the request may still be in flight
+}
+
+// Delay returns the time until a waiter's next poll. No event announces the end of a lease, so the
+// waiter polls then.
+func Delay(remaining time.Duration, position int) time.Duration {
+	spread := rand.N(time.Duration(max(1, min(position, 50))) * 2 * time.Millisecond)
+	if remaining == 0 { // the lock is free, and others are ahead
+		return script.Grace + spread
+	}
+	return min(minPoll+rand.N(maxPoll-minPoll), remaining+spread)
+}
+
+// Loop polls for one request.
+type Loop struct {
+	Poll     func(context.Context, script.Mode) (Outcome, error)
+	Wake     <-chan struct{} // nil if the request does not wait
+	Quorum   int             // wake-ups after which to poll at once
+	Failover bool            // another server takes over if this one fails
+
+	refusal error // from the latest reply
+	failure error // of the latest poll
+	stray   bool
+}
+
+// Run polls until the lock is granted, ctx ends or the server fails.
+func (l *Loop) Run(ctx context.Context) (Outcome, error) {
+	lastReply := time.Now()
+	for timeout := pollTimeout; ; {
+		out, err := l.poll(ctx, timeout)
+		switch {
+		case err == nil && out.Refusal == nil:
+			return out, nil
+		case err == nil && l.Wake == nil && out.Stray: // callers do not withdraw after a plain ErrHeld
+			return out, fmt.Errorf("%w, and an earlier copy of the request may still arrive", out.Refusal)
+		case err == nil && l.Wake == nil:
+			return out, out.Refusal
+		case err == nil:
+			l.refusal, l.failure, lastReply, timeout = out.Refusal, nil, time.Now(), pollTimeout
+		case transport.Ended(ctx) != nil && !errors.Is(err, locker.ErrUnavailable):
+			return out, l.interrupted(ctx)
+		default:
+			left := l.tolerance(ctx, err) - time.Since(lastReply)
+			if left <= 0 || ctx.Err() != nil {
+				return out, err
+			}
+			l.failure, out.Delay = err, transport.Jitter(retryDelay)
+			timeout = min(2*timeout, transport.DefaultTimeout, max(left, pollTimeout))
+		}
+		if !l.pause(ctx, out.Delay) {
+			return out, l.interrupted(ctx)
+		}
+	}
+}
+
+func (l *Loop) poll(ctx context.Context, timeout time.Duration) (Outcome, error) {
+	mode := script.Wait
+	if l.Wake == nil {
+		mode = script.Once
+	} else if l.refusal != nil {
+		mode = script.Poll
+	}
+	for len(l.Wake) > 0 {
+		<-l.Wake
+	}
+	bounded, cancel := context.WithTimeout(ctx, timeout)
+	defer cancel()
+	out, err := l.Poll(bounded, mode)
+	if errors.Is(err, context.DeadlineExceeded) && transport.Ended(ctx) == nil {
+		err = fmt.Errorf("%w of %v", transport.ErrTimeout, timeout)
+	}
+	l.stray = l.stray || out.Stray || err != nil
+	out.Stray = l.stray
+	return out, err
+}
+
+// tolerance returns for how long after the last reply a poll that fails with err is retried.
+func (l *Loop) tolerance(ctx context.Context, err error) time.Duration {
+	_, hasDeadline := ctx.Deadline()
+	queued := l.refusal != nil
+	failingOver := l.Failover && errors.Is(err, locker.ErrUnavailable) && !errors.Is(err, transport.ErrReplicas)
+	recoverable := failingOver || errors.Is(err, transport.ErrTimeout)
+	switch {
+	case errors.Is(err, ErrFinished), errors.Is(err, locker.ErrClosed):
+		return 0
+	case queued && l.Failover, !queued && recoverable && hasDeadline:
+		return longOutage
+	case queued, recoverable:
+		return shortOutage
+	}
+	return 0
+}
+
+// pause waits until it is time to poll, and reports whether ctx is still live.
+func (l *Loop) pause(ctx context.Context, delay time.Duration) bool {
+	timer := time.NewTimer(delay)
+	defer timer.Stop()
+	for range l.Quorum {
+		select {
+		case <-l.Wake:
+			timer.Reset(min(delay, gatherTime))
+		case <-timer.C:
+			return true
+		case <-ctx.Done():
+			return false
+		}
+	}
+	return true
+}
+
+func (l *Loop) interrupted(ctx context.Context) error {
+	if reason := cmp.Or(l.failure, l.refusal); reason != nil {
+		return fmt.Errorf("%w while waiting: %w", ctx.Err(), reason)
+	}
+	return ctx.Err()
+}

@@ -45,7 +45,7 @@ func (l *Lease) Age() time.Duration {
 }
 
 // Fresh reports whether so little of the TTL has passed that a new lock needs no keepalive.
-func (l *Lease) Fresh() bool { return l.Age() < min(l.TTL/100, 20*time.Millisecond) }
+func (l *Lease) Fresh() bool { return l.Age() < min(l.TTL/100, 200*time.Millisecond) }
 
 // reusable reports whether the lease has as much time left as that of a lock which is renewed.
 func (l *Lease) reusable() bool { return l.Age() < l.TTL/3 }

@@ -34,7 +34,9 @@ func exampleAddr() string { return sharedServer.Addr }
 // This test uses the server in LOCKER_TEST_ETCD, or else a private one that it also restarts.
 func TestEtcdConformance(t *testing.T) {
 	t.Parallel()
-	conformance.Run(t, etcdtest.Harness(t, servertest.Etcd(t, servertest.EtcdOptions{})))
+	h := etcdtest.Harness(t, servertest.Etcd(t, servertest.EtcdOptions{}))
+	h.AtOnce = 16 // most checks only wait for a 2 s TTL
+	conformance.Run(t, h)
 }
 
 // This test is not parallel: three members and their clients keep two cores busy.

@@ -79,7 +79,7 @@ func (s Signal) Set() {
 // Deletion sets wake whenever key, which existed at the given revision, may have been deleted
 // since. It watches in the background until ctx ends or stop is called.
 func (w *Watcher) Deletion(ctx context.Context, key string, revision int64, wake Signal) (stop func()) {
-	handle := func(resp clientv3.WatchResponse) error {
+	handle := func(resp clientv3.WatchResponse) error { //nolint:unparam // it is a Handler
 		if resp.Created && resp.Header.Revision > revision {
 			wake.Set()
 		}

@@ -57,7 +57,7 @@ type Backend struct {
 // New returns a Backend on a client from redis.NewClient, redis.NewFailoverClient or
 // redis.NewClusterClient, or on a type that embeds one. Close leaves the client open.
 //
-// Calls go through the client and its hooks. A renewal or release that gets no prompt reply is also
+// Calls go through the client and its hooks. A renewal or release that has to wait for the pool is
 // sent on a separate connection, so an exhausted pool cannot cost a lock. A cluster client only
 // supplies the settings for the Backend's own connections; add hooks to those with
 // ClusterOptions.NewClient.

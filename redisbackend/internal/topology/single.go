@@ -2,8 +2,6 @@ package topology
 
 import (
 	"context"
-	"errors"
-	"slices"
 	"time"
 
 	"github.com/redis/go-redis/v9"
@@ -26,11 +24,8 @@ func (s Single) Failover() Failover { return Failover{Automatic: s.Addr == Failo
 // FailoverAddr is the address that go-redis reports for a client from NewFailoverClient.
 const FailoverAddr = "FailoverClient"
 
-// reserveDelay is the longest that an urgent call depends on the application's client alone.
-const reserveDelay = 250 * time.Millisecond
-
 // shared is a Router on the application's client. The application may exhaust that client's pool,
-// so an urgent call without a prompt reply is also sent on a reserve connection.
+// so urgent calls have reserve connections.
 type shared struct {
 	Single
 	reserve *transport.Node
@@ -48,32 +43,8 @@ func (s shared) Do(ctx context.Context, call script.Call) (transport.Result, err
 	if !call.Urgent {
 		return s.Node.Do(ctx, call)
 	}
-	delay := reserveDelay
-	if deadline, ok := ctx.Deadline(); ok {
-		delay = min(delay, time.Until(deadline)/2)
-	}
-	waiting, stopWaiting := context.WithCancel(ctx)
-	defer stopWaiting()
-	results, errs := transport.Survey[transport.Result]{
-		Enough: func([]transport.Result) bool { return true },
-		Ask: func(ctx context.Context, n *transport.Node) (transport.Result, error) {
-			if n == s.reserve && !transport.Sleep(waiting, delay) {
-				return transport.Result{}, errUnused
-			}
-			res, err := n.Do(ctx, call)
-			if !errors.Is(err, redis.ErrPoolTimeout) && !errors.Is(err, redis.ErrPoolExhausted) {
-				stopWaiting()
-			}
-			return res, err
-		},
-	}.Run(ctx, []*transport.Node{s.Node, s.reserve})
-	if len(results) > 0 {
-		return results[0], nil
-	}
-	return transport.Result{}, slices.DeleteFunc(errs, func(err error) bool { return errors.Is(err, errUnused) })[0]
+	return s.DoWithReserve(ctx, call, s.reserve)
 }
-
-var errUnused = errors.New("reserve connection not used")
 
 func (s shared) Close() {
 	s.reserve.Close()

@@ -85,11 +85,15 @@ func isBroken(err error) bool {
 // isTLSFailure goes by the message, because most errors of crypto/tls have no type.
 func isTLSFailure(err error) bool { return containsAny(err.Error(), "tls: ", "x509: ") }
 
+func isPoolFull(err error) bool {
+	return errors.Is(err, redis.ErrPoolTimeout) || errors.Is(err, redis.ErrPoolExhausted)
+}
+
 func isTemporary(err error) bool {
 	if _, network := errors.AsType[net.Error](err); network || isBroken(err) {
 		return !isTLSFailure(err)
 	}
-	return errors.Is(err, redis.ErrPoolTimeout) || errors.Is(err, redis.ErrPoolExhausted) ||
+	return isPoolFull(err) ||
 		HasCode(err, "LOADING", "READONLY", "MASTERDOWN", "CLUSTERDOWN", "TRYAGAIN", "NOREPLICAS",
 			"BUSY ", "UNBLOCKED", "max number of clients") ||
 		containsAny(err.Error(), "non local key", "cluster is down", "sentinels specified",

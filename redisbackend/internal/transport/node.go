@@ -25,6 +25,8 @@ const (
 	minTimeout, maxTimeout = time.Second, 30 * time.Second
 	// slowReply is how long a server may be silent before it counts as not responding.
 	slowReply = 500 * time.Millisecond
+	// reserveDelay is how long DoWithReserve waits for a connection.
+	reserveDelay = 250 * time.Millisecond
 	// PoolSize is the default limit of connections: the batches, and a few for queries.
 	PoolSize = maxBatches + 4
 )
@@ -129,13 +131,38 @@ func (n *Node) Submit(ctx context.Context, call script.Call, deadline time.Time,
 
 // Do makes a call and waits for its outcome.
 func (n *Node) Do(ctx context.Context, call script.Call) (Result, error) {
-	deadline, ok := ctx.Deadline()
-	if !ok {
-		deadline = time.Now().Add(n.timeout)
-	}
 	done := make(chan outcome[Result], 1)
-	n.Submit(ctx, call, deadline, func(res Result, err error) { done <- outcome[Result]{res, err} })
+	n.Submit(ctx, call, n.deadline(ctx), func(res Result, err error) { done <- outcome[Result]{res, err} })
 	return await(ctx, done)
+}
+
+// DoWithReserve is like Do, but also sends the call on reserve if n has no connection for it soon.
+func (n *Node) DoWithReserve(ctx context.Context, call script.Call, reserve *Node) (Result, error) {
+	done := make(chan outcome[Result], 2)
+	r := &request{ctx: ctx, call: call, deadline: n.deadline(ctx)}
+	r.done = func(res Result, err error) { done <- outcome[Result]{res, err} }
+	n.queue.add(r)
+	timer := time.AfterFunc(min(reserveDelay, time.Until(r.deadline)/2), func() {
+		if r.first.written.Load() != nil {
+			return // the server is slow, not the pool
+		}
+		if res, err := reserve.Do(ctx, call); err == nil {
+			r.done(res, nil)
+		}
+	})
+	res, err := await(ctx, done)
+	timer.Stop()
+	if isPoolFull(err) {
+		return reserve.Do(ctx, call)
+	}
+	return res, err
+}
+
+func (n *Node) deadline(ctx context.Context) time.Time {
+	if deadline, ok := ctx.Deadline(); ok {
+		return deadline
+	}
+	return time.Now().Add(n.timeout)
 }
 
 // Query runs commands other than the lock scripts.

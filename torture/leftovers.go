@@ -113,7 +113,7 @@ func immortalRedis(ctx context.Context, s *servertest.Server) (left []string, er
 		if err != nil {
 			return nil, err
 		}
-		state := strings.HasSuffix(keys.Val(), "}")                                       // there is one for each lock, and it stays for a day
+		state := strings.HasSuffix(keys.Val(), "}")                                       // one for each lock, kept for the retention
 		if ttl > 10*time.Minute && !state || ttl == -1 && keys.Val() != "locker:memory" { // by which a server of a Redlock knows since when it remembers
 			left = append(left, keys.Val())
 		}

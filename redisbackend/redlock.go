@@ -5,6 +5,7 @@ import (
 	"context"
 	"fmt"
 	"log/slog"
+	"sync"
 	"time"
 
 	"github.com/redis/go-redis/v9"
@@ -95,6 +96,9 @@ func newRedlock(ctx context.Context, configs []transport.Config, opts RedlockOpt
 	if !opts.Durable {
 		c.caps.EarlyFree = locker.EarlyFreeRestart // of a majority at once
 	}
+	var connecting sync.WaitGroup
+	defer connecting.Wait()
+	connecting.Go(func() { group.Connect(ctx) })
 	if err := c.start(ctx, group); err != nil {
 		return nil, err
 	}

@@ -13,7 +13,9 @@ const (
 	maxBatch     = 500 // calls per batch, so that the server gets to serve other clients
 	maxBatches   = 16  // batches in flight, each on its own connection
 	eagerBatches = 8   // batches in flight before further ones are delayed
-	firstDelay   = 2 * time.Millisecond
+	// setupTrips is how many round trips a batch may need on a new connection with TLS.
+	setupTrips = 8
+	firstDelay = 2 * time.Millisecond
 )
 
 // batcher groups concurrent calls, so that thousands of renewals take a few round trips.
@@ -33,6 +35,7 @@ type batcher struct {
 	lastSent  time.Time
 	lastReply time.Time     // or when the batcher was last idle
 	timeout   time.Duration // of the latest batch
+	roundTrip time.Duration // of the latest batch that got a reply
 	timer     *time.Timer   // calls dispatch after a delay
 	closed    bool
 }
@@ -88,13 +91,13 @@ func (b *batcher) work(context.Context) {
 	}
 	b.inFlight++
 	for batch := b.take(); len(batch) > 0; batch = b.take() {
-		timeout := b.timeout
+		sent, timeout := b.lastSent, b.timeout
 		b.dispatch()
 		b.mu.Unlock()
 		replied := b.send(batch, timeout)
 		b.mu.Lock()
 		if replied {
-			b.lastReply = time.Now()
+			b.lastReply, b.roundTrip = time.Now(), time.Since(sent)
 		}
 	}
 	b.inFlight--
@@ -102,7 +105,8 @@ func (b *batcher) work(context.Context) {
 
 // take removes the next batch from the queue and sets its timeout. The caller holds mu.
 func (b *batcher) take() (batch []*request) {
-	now, timeout := time.Now(), minTimeout
+	// On a slow network, a new connection must survive a caller that gives up during its set-up.
+	now, timeout := time.Now(), max(minTimeout, min(setupTrips*b.roundTrip, DefaultTimeout))
 	for len(b.queue) > 0 && len(batch) < maxBatch {
 		r := b.queue[0]
 		b.queue[0], b.queue = nil, b.queue[1:]

@@ -69,3 +69,18 @@ func TestOrderedCallsWaitAndCanceledOnesAreDropped(t *testing.T) {
 		}
 	})
 }
+
+func TestTimeoutGrowsWithTheRoundTrip(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s := newStalled(t, PoolSize, false)
+		s.call(t.Context())
+		time.Sleep(400 * time.Millisecond)
+		s.reply <- true
+		synctest.Wait()
+		s.add(&request{ctx: t.Context(), deadline: time.Now().Add(time.Second)})
+		synctest.Wait()
+		if want := 3200 * time.Millisecond; s.timeout != want {
+			t.Errorf("the timeout is %v, want %v", s.timeout, want)
+		}
+	})
+}

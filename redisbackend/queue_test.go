@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"net"
 	"strconv"
 	"strings"
 	"sync"
@@ -17,7 +18,23 @@ import (
 	"github.com/locker/locker/conformance"
 	"github.com/locker/locker/internal/servertest"
 	"github.com/locker/locker/redisbackend"
+	"github.com/locker/locker/redisbackend/internal/script"
+	"github.com/locker/locker/redisbackend/internal/transport"
 )
+
+// deadWaiter queues a request for "k" that never polls again. A canceled Acquire would not do: its
+// last poll may still be in flight, and win the lock.
+func deadWaiter(t *testing.T, server *servertest.Server) {
+	t.Helper()
+	store, err := script.NewStore(redisbackend.DefaultPrefix, long)
+	if err != nil {
+		t.Fatal(err)
+	}
+	reply, err := transport.Eval(t.Context(), direct(t, server), store.Acquire(request("k"), script.Wait))
+	if reply.Status != script.Queued {
+		t.Fatalf("the request was not queued: %+v, %v", reply, err)
+	}
+}
 
 func TestWaitersAreServedInOrder(t *testing.T) {
 	t.Parallel()
@@ -147,10 +164,7 @@ func TestInspectCountsTheLiving(t *testing.T) {
 	server := start(t)
 	holder, admin := open(t, server.URL), direct(t, server)
 	held := acquire(t, holder, request("k"))
-	ctx, stop := context.WithCancel(t.Context())
-	waiting := wait(ctx, t, open(t, server.URL), request("k"), 1)
-	stop() // and nobody cleans up
-	<-waiting
+	deadWaiter(t, server)
 	release(t, holder, held)
 	if _, err := holder.Acquire(t.Context(), try("k")); !errors.Is(err, locker.ErrHeld) {
 		t.Errorf("a newcomer gets %v before the waiter, who has just been woken", err)
@@ -332,10 +346,7 @@ func TestImpatientWaitersPassADeadOne(t *testing.T) {
 	server := start(t)
 	holder := open(t, server.URL)
 	held := acquire(t, holder, request("k"))
-	ctx, stop := context.WithCancel(t.Context())
-	waiting := wait(ctx, t, open(t, server.URL), request("k"), 1)
-	stop() // and nobody cleans up
-	<-waiting
+	deadWaiter(t, server)
 	release(t, holder, held)
 	released := time.Now()
 	limit := holder.Capabilities().Fallback
@@ -367,15 +378,9 @@ func TestWaiterDiesInTurn(t *testing.T) {
 	server := start(t)
 	holder := open(t, server.URL)
 	held := acquire(t, holder, request("k"))
-	ctx, cancel := context.WithCancel(t.Context())
-	first := wait(ctx, t, open(t, server.URL), request("k"), 1)
-	cancel() // and nobody cleans up
-	<-first
+	deadWaiter(t, server)
 	release(t, holder, held)
-	ctx, cancel = context.WithCancel(t.Context())
-	second := wait(ctx, t, open(t, server.URL), request("k"), 2)
-	cancel()
-	<-second
+	deadWaiter(t, server)
 	granted(t, wait(t.Context(), t, open(t, server.URL), request("k"), 3), holder.Capabilities().Fallback)
 }
 
@@ -403,10 +408,7 @@ func TestClockSetBack(t *testing.T) {
 	server := start(t)
 	admin, holder := direct(t, server), open(t, server.URL)
 	held := acquire(t, holder, request("k"))
-	ctx, die := context.WithCancel(t.Context())
-	dead := wait(ctx, t, open(t, server.URL), request("k"), 1)
-	die() // and nobody cleans up
-	<-dead
+	deadWaiter(t, server)
 	waiting := wait(t.Context(), t, open(t, server.URL), request("k"), 2)
 	first := admin.ZRange(t.Context(), "locker:{k}:order", 0, 0).Val()[0]
 	if err := admin.ZIncrBy(t.Context(), "locker:{k}:seen", 3600e6, first).Err(); err != nil {

@@ -73,7 +73,7 @@ torture: setup ## torture every backend for TIME=20s, all at the same time, or t
 	go run ./torture $(if $(URL),-url '$(URL)') $(if $(TIME),-time $(TIME)) $(if $(SEED),-seed $(SEED))
 
 model: ## play the rules of Redlock on 20,000 seeds
-	go test ./redisbackend -count=1 -v -run '^TestRedlockModel' -model 20000
+	go test ./redisbackend/internal/redlock -count=1 -v -run '^TestRedlockModel' -model 20000
 
 update: ## write the golden files (testdata/, docs/command.md) anew; review the diff
 	go test . -count=1 -run '^(TestAPI|TestModules)$$' -update

@@ -61,8 +61,7 @@ func Postgres(tb testing.TB, opts PostgresOptions) *Server {
 // Rows is a test that runs those rows of the conformance suite whose names match, or the others.
 type Rows struct {
 	*testing.T
-	match  *regexp.Regexp
-	others bool
+	match *regexp.Regexp
 }
 
 // Short is for a suite that also runs on another topology of the same servers: with -short it is limited to the rows that show the difference.
@@ -74,17 +73,9 @@ func Short(t *testing.T, rows string) Rows {
 	return Rows{T: t, match: regexp.MustCompile(rows)}
 }
 
-// ShortOf is for the suite beside that one: with -short it takes the rows that are left.
-func ShortOf(t *testing.T, rows string) Rows {
-	t.Helper()
-	r := Short(t, rows)
-	r.others = testing.Short()
-	return r
-}
-
 // Run runs a row, if it is among them.
 func (r Rows) Run(name string, test func(Rows)) bool {
-	return r.match.MatchString(name) == r.others || r.T.Run(name, func(t *testing.T) { test(Rows{T: t, match: r.match, others: r.others}) })
+	return !r.match.MatchString(name) || r.T.Run(name, func(t *testing.T) { test(Rows{T: t, match: r.match}) })
 }
 
 // Long skips a slow test under -short. "make test-all" runs it.

@@ -377,8 +377,8 @@ func TestCloseWaitsForTheLog(t *testing.T) {
 		if err := c.Close(); err != nil {
 			t.Error(err)
 		}
-		equal(t, "lines", len(log.lines), 1)
-		equal(t, "line", <-log.lines, "renewal failed")
+		equal(t, "lines", len(log.lines), 2)
+		equal(t, "lines", map[string]bool{<-log.lines: true, <-log.lines: true}, map[string]bool{"renewal failed": true, "lock lost": true})
 		equal(t, "closed at", s.now(), ttl/3+time.Minute)
 	})
 }

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"strings"
+	"time"
 )
 
 // DoError is the answer of [Client.Do] when the lock was lost, also if the work succeeded. It matches ErrLost, and
@@ -39,19 +40,20 @@ func (e *DoError) Unwrap() []error {
 	return errs
 }
 
-// Do takes the lock, runs work while it is held under a heartbeat, and releases it. The ctx that work gets ends, with the
-// cause, the moment the lock can no longer be trusted, and with Do's ctx. That is 1 % of the TTL and 2 ms before others can have the lock: work
-// that needs longer to stop asks for a [WithWarning]. Do returns after the work has returned, however it ended:
+// Do acquires the lock, runs work while renewing it, and releases it. The context passed to work is
+// canceled when ctx is done or the lock is lost; [context.Cause] says which. If renewal fails, that
+// happens before another process can acquire the lock. [WithMargin] sets how long before.
 //
-//   - The lock could not be taken: the error of [Client.Acquire]; the work has not run.
-//   - The lock was trusted until the work returned, and was released: the work's error.
-//   - The same, but no answer says how the release ended: the work's error, and a line in the log if there is one ([WithLogger]). A lost
-//     answer is not a lost lock, and starts no compensation.
-//   - The lock was lost (renewals failed until the deadline, the server says that it was not held any more, the maximum hold was over, or
-//     the Client was closed): a *DoError that matches ErrLost, also if the work returned nil. The compensation has run once.
+// Do always waits for work to return. Its result is:
 //
-// That ctx was cancelled is no loss. If the work panics, the lock is released and the panic goes on.
-func (c *Client) Do(ctx context.Context, key string, work func(ctx context.Context, lock *Lock) error, opts ...DoOption) (err error) {
+//   - The error of [Client.Acquire], if the lock was not acquired. Then work has not run.
+//   - The error of work, if the lock was valid until work returned. A timeout during the release is
+//     only logged: it is not a lost lock, and does not trigger compensation.
+//   - A *DoError that matches ErrLost, if the lock was lost, even if work returned nil.
+//     The compensation has then run once.
+//
+// Canceling ctx is not a loss. If work panics, the lock is released and the panic continues.
+func (c *Client) Do(ctx context.Context, key string, work func(ctx context.Context, lock *Lock) error, opts ...DoOption) error {
 	s, err := with(c.defaults, opts)
 	if err == nil && work == nil {
 		err = errors.New("the work is nil")
@@ -59,24 +61,27 @@ func (c *Client) Do(ctx context.Context, key string, work func(ctx context.Conte
 	if err != nil {
 		return &Error{Op: "do", Key: key, Err: err}
 	}
+	if err := c.begin(&c.jobs); err != nil {
+		return &Error{Op: "acquire", Key: key, Err: err}
+	}
+	defer c.jobs.Done()
 	lock, err := c.acquire(ctx, key, s)
 	if err != nil {
 		return err
 	}
-	workCtx, cancel := lock.Bind(ctx)
+	return lock.run(ctx, work)
+}
+
+// run runs work, releases the lock, and compensates if it was lost.
+func (l *Lock) run(ctx context.Context, work func(context.Context, *Lock) error) (err error) {
+	workCtx, cancel := l.Bind(ctx)
 	defer func() { // also when the work panics
 		cancel()
-		lost := lock.finish(ctx)
-		if lost == nil {
-			return
+		if lost := l.finish(ctx); lost != nil {
+			err = &DoError{Lost: lost, Work: err, Compensation: l.compensate(ctx, lost)}
 		}
-		failed := &DoError{Lost: lost, Work: err}
-		if s.compensate != nil {
-			failed.Compensation = compensate(ctx, s, lost)
-		}
-		err = failed
 	}()
-	return work(workCtx, lock)
+	return work(workCtx, l)
 }
 
 // finish releases the lock after the work and tells whether it was lost.
@@ -92,8 +97,15 @@ func (l *Lock) finish(ctx context.Context) *LostError {
 	return nil
 }
 
-func compensate(ctx context.Context, s *settings, lost *LostError) error {
+// compensate runs the compensation, if there is one.
+func (l *Lock) compensate(ctx context.Context, lost *LostError) error {
+	if l.settings.compensate == nil {
+		return nil
+	}
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), compensationTimeout)
 	defer cancel()
-	return s.compensate(ctx, lost)
+	start := time.Now()
+	err := l.settings.compensate(ctx, lost)
+	l.observe(Event{Kind: EventCompensate, Duration: time.Since(start), Reason: lost.Reason, Err: err})
+	return err
 }

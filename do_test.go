@@ -90,7 +90,6 @@ func TestDo(t *testing.T) {
 					var lock *locker.Lock
 					err := client.Do(t.Context(), "k", func(ctx context.Context, l *locker.Lock) error {
 						lock = l
-						logs.Reset()
 						if c.during != nil {
 							c.during(s)
 						}
@@ -101,6 +100,7 @@ func TestDo(t *testing.T) {
 					}, opts...)
 
 					equal(t, "logged", strings.Contains(logs.String(), "release"), c.logs)
+					equal(t, "losses logged", strings.Count(logs.String(), `msg="lock lost"`), int(min(c.lost, 1)))
 					if c.lost == 0 {
 						equal(t, "Do", err, c.work)
 						equal(t, "compensations", len(undo.lost), 0)

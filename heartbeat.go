@@ -44,10 +44,11 @@ func (l *Lock) step() {
 		}
 	}
 	l.timer.Reset(l.untilNext(now))
+	ctx := l.renewals
 	l.mu.Unlock()
 	if renew {
 		defer l.client.work.Done()
-		_ = l.renew(l.ctx, true) // its outcome is in the lock
+		_ = l.renew(ctx, true) // its outcome is in the lock
 	}
 }
 
@@ -97,6 +98,7 @@ func (l *Lock) renew(ctx context.Context, beat bool) error {
 		err = ctx.Err() // a server may answer at the very moment of expiry: what comes later than that does not count
 	}
 	over := ctx.Err() != nil
+	canceled := errors.Is(ctx.Err(), context.Canceled)
 	cancel()
 
 	if beat {
@@ -105,6 +107,9 @@ func (l *Lock) renew(ctx context.Context, beat bool) error {
 		l.mu.Unlock()
 	}
 	err, failed := l.renewed(fresh, err, over, before, after)
+	if !canceled {
+		l.observe(Event{Kind: EventRenew, Duration: after.Mono.Sub(before.Mono), Err: err})
+	}
 	if failed {
 		l.settings.logger.WarnContext(ctx, "renewal failed", "key", lease.Key, "token", lease.Token, "deadline", deadline, "error", err)
 	}
@@ -150,6 +155,13 @@ func (l *Lock) renewed(fresh Lease, err error, over bool, before, after clock.Re
 	}
 	l.timer.Reset(l.untilNext(after))
 	return err, failed
+}
+
+// renewalsFail reports whether the latest renewal has failed or is overdue.
+func (l *Lock) renewalsFail() bool {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return l.failing
 }
 
 // backoff doubles from least to most, and takes a random part of it, so that many who failed together do not come back together.

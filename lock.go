@@ -16,15 +16,23 @@ type Lock struct {
 	client   *Client
 	settings *settings
 	ctx      context.Context // ends with the lock, and carries why
-	cancel   context.CancelCauseFunc
+	key      string          // as the caller named it, without a slot
+	slot     int
 
 	mu       sync.Mutex
 	lease    Lease         // the newest; Key, ID, Holder and Token never change once it is granted
 	from     clock.Reading // read just before the call that lease.Start belongs to
 	granted  clock.Reading // the same for the first lease
+	acquired time.Time     // when the grant arrived
 	deadline time.Time
 	end      error // nil while the lock is trusted, then *LostError or ErrReleased
 	turn     bool  // whether the key's turn in this process is ours to pass on
+
+	renewals context.Context         // the heartbeat's context: ctx, until interrupt separates the two
+	cancel   context.CancelCauseFunc // cancels renewals
+
+	published  bool      // the caller has received the lock
+	lossReport sync.Once // see reportLoss
 
 	timer    *time.Timer   // runs step when there is something to decide
 	nextTry  time.Time     // when to renew
@@ -48,6 +56,7 @@ var errSuspended = errors.New("the machine was suspended while the server was as
 func newLock(ctx context.Context, c *Client, s *settings, req Request, turn bool) *Lock {
 	l := &Lock{client: c, settings: s, turn: turn, lease: Lease{Key: req.Key, ID: req.ID, Holder: req.Holder}}
 	l.ctx, l.cancel = context.WithCancelCause(context.WithoutCancel(ctx))
+	l.renewals = l.ctx
 	return l
 }
 
@@ -62,7 +71,7 @@ func (l *Lock) grant(lease Lease, before, now clock.Reading) error {
 	if l.end != nil {
 		return fmt.Errorf("taken away before the grant arrived: %v", l.end) //nolint:errorlint // ErrLost is no answer to an acquire
 	}
-	l.lease.Token = lease.Token
+	l.lease.Token, l.acquired = lease.Token, now.Mono
 	l.accept(lease, before, now)
 	l.granted = clock.Reading{Mono: l.lease.Start, Boot: before.Boot + l.lease.Start.Sub(before.Mono)}
 	if left := l.left(now); left <= 0 {
@@ -93,14 +102,14 @@ func (l *Lock) accept(lease Lease, before, now clock.Reading) {
 	l.failures, l.asked, l.failing, l.warned = 0, false, false, false
 }
 
-func (l *Lock) margin() time.Duration { return margin(l.lease.TTL) }
+func (l *Lock) margin() time.Duration { return max(margin(l.lease.TTL), l.settings.margin) }
 
 // every is the heartbeat's period.
 func (l *Lock) every() time.Duration {
 	if h := l.settings.heartbeat; h > 0 && h < l.lease.TTL {
 		return h
 	}
-	return l.lease.TTL / 3
+	return (l.lease.TTL - l.settings.margin) / 3
 }
 
 // left tells how long the lock can still be trusted.
@@ -108,7 +117,7 @@ func (l *Lock) left(now clock.Reading) time.Duration {
 	return l.lease.TTL - l.margin() - now.Since(l.lease.Start, l.from)
 }
 
-// Key returns the lock's name.
+// Key returns the lock's name. With [WithPermits] it is the key of the lock's slot.
 func (l *Lock) Key() string { return l.lease.Key }
 
 // Token returns the fencing token: greater than that of every earlier grant of the key, and the same for the whole life of
@@ -124,55 +133,23 @@ func (l *Lock) Deadline() time.Time {
 	return l.deadline
 }
 
-// Err returns nil while the lock can be trusted, a *LostError after a loss, and ErrReleased after a Release. It compares
-// clocks at each call: in a process that was stopped, or on a machine that was suspended, the very first
-// Err after waking up tells the truth. Call it before each write that must not come late.
+// Err returns nil while the lock is valid, a *LostError after a loss, and ErrReleased after Release.
+// It returns ErrClosed for a lock that is still held when [Client.Shutdown] times out.
+//
+// Err reads the clock, so it is correct even in the first call after the process was stopped or the
+// machine suspended. Call it before a write that must not happen late.
 func (l *Lock) Err() error {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	return l.check(l.client.clock.Now())
+	if end := l.check(l.client.clock.Now()); end != nil {
+		return end
+	}
+	return context.Cause(l.ctx) // nil unless Shutdown has interrupted the work
 }
 
 // Done returns a channel that is closed when the lock ends. It takes a timer: after a suspend of the machine it comes up
 // to a third of the TTL after waking, while Err tells at once.
 func (l *Lock) Done() <-chan struct{} { return l.ctx.Done() }
-
-// Context returns a context that ends with the lock; its cause ([context.Cause]) is a *LostError or ErrReleased. It has the
-// values of Acquire's ctx, but not its cancel or deadline. Its Err is as honest as the Lock's.
-func (l *Lock) Context() context.Context { return lockContext{l.ctx, l} }
-
-type lockContext struct {
-	context.Context
-	lock *Lock
-}
-
-func (c lockContext) Err() error {
-	_ = c.lock.Err() // ends the context if the time is over
-	return c.Context.Err()
-}
-
-// Bind returns a copy of ctx that ends with ctx or with the lock, whichever is first; its cause tells which.
-func (l *Lock) Bind(ctx context.Context) (context.Context, context.CancelFunc) {
-	bound, cancel := context.WithCancelCause(ctx)
-	stop := context.AfterFunc(l.ctx, func() { cancel(context.Cause(l.ctx)) })
-	return boundContext{bound, l, cancel}, func() {
-		stop()
-		cancel(nil)
-	}
-}
-
-type boundContext struct {
-	context.Context
-	lock   *Lock
-	cancel context.CancelCauseFunc
-}
-
-func (c boundContext) Err() error {
-	if err := c.lock.Err(); err != nil {
-		c.cancel(err) // the function that Bind left with the lock may not have run yet
-	}
-	return c.Context.Err()
-}
 
 // check ends the lock if its time is over, and returns how it ended.
 func (l *Lock) check(now clock.Reading) error {
@@ -199,6 +176,9 @@ func (l *Lock) held(now clock.Reading) time.Duration { return now.Since(l.grante
 func (l *Lock) lose(reason Reason, now clock.Reading) {
 	l.end = &LostError{Key: l.lease.Key, Token: l.lease.Token, Reason: reason}
 	l.cancel(l.end)
+	if l.published {
+		l.client.work.Go(l.reportLoss)
+	}
 	l.passTurn()
 	l.cleanAt = now.Mono
 	if reason == ReasonExpired || reason == ReasonMaxHold {
@@ -221,7 +201,7 @@ func (l *Lock) lostByBackend(reason Reason) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	switch {
-	case errors.Is(l.end, ErrReleased) && !l.cleanAt.IsZero() && !l.cleaning: // it was kept for its minimum hold, and there is nothing to keep
+	case l.inMinHold(): // nothing is left to keep
 		l.cleanAt = l.client.clock.Now().Mono
 		l.timer.Reset(0)
 	case l.end != nil:
@@ -281,166 +261,4 @@ func (l *Lock) heldError() error {
 	defer l.mu.Unlock()
 	left := l.lease.TTL - l.client.clock.Now().Since(l.lease.Start, l.from)
 	return &HeldError{Key: l.lease.Key, Holder: l.lease.Holder, Remaining: max(left, 0)}
-}
-
-// Release gives the lock up. It uses ctx for its values only, so that a lock is released also when the work was cancelled, and is
-// bounded by WithReleaseTimeout. It answers nil when the server has freed the lock; an error that matches ErrLost if the lock
-// was lost before; any other error if no answer came by its deadline: then the lock ends with its TTL, and is not renewed any more.
-// A second call answers like the first. Once Release has returned nil the Client makes no request for this lock again, except one
-// that ends a minimum hold.
-func (l *Lock) Release(ctx context.Context) error {
-	l.mu.Lock()
-	now := l.client.clock.Now()
-	end := l.check(now)
-	switch {
-	case end == nil:
-		l.end = ErrReleased
-		l.cancel(ErrReleased) // ends renewals too
-		l.timer.Stop()
-		l.released = make(chan struct{})
-		l.mu.Unlock()
-		l.answer = l.giveUp(ctx)
-		close(l.released)
-		return l.answer
-	case l.released != nil:
-		l.mu.Unlock()
-		<-l.released
-		return l.answer
-	default: // lost: the clean-up need not wait any longer
-		l.cleanAt = now.Mono
-		l.timer.Reset(0)
-		l.mu.Unlock()
-		return end
-	}
-}
-
-func (l *Lock) giveUp(ctx context.Context) error {
-	bounded := within(context.WithoutCancel(ctx), nil, l.settings.releaseTimeout)
-	defer bounded.end()
-	if err := l.quiet(bounded); err != nil {
-		l.client.work.Go(l.cleanUp)
-		return &Error{Op: "release", Key: l.lease.Key, Backend: l.client.backend(), Err: err}
-	}
-	if l.keepMinHold() {
-		return nil
-	}
-	// The next in this process asks meanwhile, so that a backend can send both requests together. Should the second
-	// overtake the first, it waits at the server.
-	l.mu.Lock()
-	l.passTurn()
-	l.mu.Unlock()
-	err := l.client.release(bounded, l.lease, l.settings)
-	l.gone()
-	return l.releaseAnswer(err)
-}
-
-// errOverdue is the outcome of a release that came, or was answered, when the lock's time was over. The work had ended before: that the lock is
-// not held any more by then does not make it a loss.
-var errOverdue = errors.New("the server has answered after the lock's deadline, and that the lock is not held any more: it has ended by itself, unless it was taken away before")
-
-func (l *Lock) releaseAnswer(err error) error {
-	if !errors.Is(err, ErrLost) {
-		return err
-	}
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	if l.left(l.client.clock.Now()) <= 0 {
-		return &Error{Op: "release", Key: l.lease.Key, Backend: l.client.backend(), Err: errOverdue}
-	}
-	return &LostError{Key: l.lease.Key, Token: l.lease.Token, Reason: ReasonTaken}
-}
-
-// keepMinHold leaves the lock at the server if it has not been held for long enough, and plans its release. Without this
-// process the server keeps it that long too: a minimum hold is at most the TTL, and no lease begins before the first.
-func (l *Lock) keepMinHold() bool {
-	if l.settings.minHold == 0 {
-		return false
-	}
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	now := l.client.clock.Now()
-	rest := l.settings.minHold - l.held(now)
-	if rest <= 0 {
-		return false
-	}
-	l.passTurn()
-	l.cleanAt = now.Mono.Add(rest)
-	l.timer.Reset(rest)
-	if l.client.ctx.Err() != nil { // Close looked at this lock before there was anything to plan
-		l.leave()
-	}
-	return true
-}
-
-// leave lets the server end a lock that is kept for its minimum hold, unless that would free it at once: then its release stays planned,
-// and Close waits for it.
-func (l *Lock) leave() {
-	if l.client.locker.Capabilities().EarlyFree&EarlyFreeDisconnect != 0 {
-		return
-	}
-	l.cleaning = true
-	l.timer.Stop()
-	l.client.work.Go(l.gone)
-}
-
-// quiet waits for renewals under way; the end of the lock's context has ended them.
-func (l *Lock) quiet(ctx context.Context) error {
-	l.mu.Lock()
-	if l.tries == 0 {
-		l.mu.Unlock()
-		return nil
-	}
-	if l.idle == nil {
-		l.idle = make(chan struct{})
-	}
-	idle := l.idle
-	l.mu.Unlock()
-	select {
-	case <-idle:
-		return nil
-	case <-ctx.Done():
-		return fmt.Errorf("a renewal did not end with its context: %w", ctx.Err())
-	}
-}
-
-// cleanUp releases a lock at the server that has ended for its holder already.
-func (l *Lock) cleanUp() {
-	ctx, cancel := context.WithTimeout(context.WithoutCancel(l.ctx), l.settings.releaseTimeout)
-	defer cancel()
-	err := l.quiet(ctx)
-	if err == nil {
-		err = l.client.release(ctx, l.lease, l.settings)
-	}
-	switch {
-	case err != nil && !errors.Is(err, ErrLost):
-		l.settings.logger.DebugContext(ctx, "clean-up of an ended lock failed", "key", l.lease.Key, "token", l.lease.Token, "error", err)
-	case err != nil && errors.Is(l.Err(), ErrReleased) && l.left(l.client.clock.Now()) > 0:
-		l.settings.logger.WarnContext(ctx, "the lock had been taken away before its release reached the server", "key", l.lease.Key, "token", l.lease.Token)
-	}
-	l.gone()
-}
-
-// gone ends the lock's life in the Client.
-func (l *Lock) gone() {
-	l.mu.Lock()
-	l.passTurn()
-	l.mu.Unlock()
-	l.client.drop(l)
-}
-
-// close ends the lock with the Client.
-func (l *Lock) close() {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	now := l.client.clock.Now()
-	switch {
-	case l.check(now) == nil:
-		l.lose(ReasonClosed, now)
-	case l.cleanAt.IsZero() || l.cleaning: // a Release or clean-up is under way
-	case errors.Is(l.end, ErrReleased): // kept for its minimum hold
-		l.leave()
-	default:
-		l.cleanAt = now.Mono
-		l.timer.Reset(0)
-	}
 }

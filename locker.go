@@ -63,6 +63,10 @@ import (
 // plain network time-out then. A broken connection is an unknown outcome, not ErrLost, unless the server itself says
 // that the lease has ended, if need be over another connection. No error may print a password.
 //
+// An error SHOULD match ErrUnavailable if the server is unreachable or temporarily unable to serve.
+// A wait that ends during such an outage SHOULD match ErrUnavailable and not ErrHeld. Client also
+// treats network errors as an outage, for backends that do not use ErrUnavailable.
+//
 // # Unwrap
 //
 // A Locker that wraps another and leaves keys and leases as they are SHOULD have a method Unwrap() Locker, through
@@ -368,7 +372,7 @@ func (e *LostError) Is(target error) bool { return target == ErrLost }
 
 // Error wraps whatever went wrong in a call, so that a log line tells which call on what.
 type Error struct {
-	Op      string // "open", "acquire", "extend", "release", "do", "inspect", "list", "break", "guard"
+	Op      string // "open", "acquire", "extend", "release", "do", "lead", "ping", "inspect", "list", "break", "guard"
 	Key     string // "" where there is none
 	Backend string // Capabilities.Backend; "" if the call did not reach a backend
 	Err     error  // without passwords

@@ -72,7 +72,7 @@ func Open(ctx context.Context, rawURL string, opts ...Option) (*Client, error) {
 	if err != nil {
 		return nil, &Error{Op: "open", Err: err}
 	}
-	l, err := OpenLocker(ctx, rawURL, Config{Logger: s.logger})
+	l, err := connect(ctx, rawURL, s)
 	if err != nil {
 		return nil, err
 	}
@@ -106,6 +106,7 @@ func OpenLocker(ctx context.Context, rawURL string, cfg Config) (Locker, error) 
 		err = errors.New("the backend opened nothing, and does not say why")
 	}
 	if err != nil {
+		err = markOutage(err)
 		if _, wrapped := errors.AsType[*Error](err); wrapped {
 			return nil, err
 		}

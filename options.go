@@ -34,7 +34,11 @@ type settings struct {
 	warnBefore     time.Duration
 	warn           func(*Lock)
 	releaseTimeout time.Duration
+	margin         time.Duration // 0: only the allowance for clock drift
+	connectWait    time.Duration
+	permits        int
 	logger         *slog.Logger
+	observer       Observer
 	compensate     func(context.Context, *LostError) error
 }
 
@@ -73,15 +77,16 @@ func with[O DoOption](s *settings, opts []O) (*settings, error) {
 			return nil, err
 		}
 	}
+	valid := changed.ttl - max(margin(changed.ttl), changed.margin)
 	switch s := &changed; {
-	case !s.noHeartbeat && s.heartbeat >= s.ttl-margin(s.ttl):
+	case s.margin > s.ttl-MinTTL:
+		return nil, fmt.Errorf("a margin of %v leaves no time to work in a TTL of %v: use a longer TTL", s.margin, s.ttl)
+	case !s.noHeartbeat && s.heartbeat >= valid:
 		return nil, fmt.Errorf("a heartbeat every %v does not keep a TTL of %v alive: make it a third of the TTL", s.heartbeat, s.ttl)
 	case !s.noHeartbeat && s.heartbeat > 0 && s.heartbeat < time.Millisecond:
 		return nil, fmt.Errorf("a heartbeat every %v would keep the server busy with nothing else: make it a third of the TTL", s.heartbeat)
-	case s.warn != nil && s.warnBefore >= s.ttl-margin(s.ttl):
+	case s.warn != nil && s.warnBefore >= valid:
 		return nil, fmt.Errorf("a warning %v before the end of a TTL of %v would come at once: make it shorter than the TTL", s.warnBefore, s.ttl)
-	case s.minHold > s.ttl:
-		return nil, fmt.Errorf("a minimum hold of %v is longer than the TTL of %v: make the TTL at least as long", s.minHold, s.ttl)
 	case s.maxHold > 0 && s.minHold > s.maxHold:
 		return nil, fmt.Errorf("a minimum hold of %v is longer than the maximum hold of %v", s.minHold, s.maxHold)
 	}
@@ -139,8 +144,9 @@ func WithoutHeartbeat() Option {
 	return option(func(s *settings) error { s.noHeartbeat = true; return nil })
 }
 
-// WithWait bounds how long a call waits for a lock that others hold. It bounds the wait only, not the work; without
-// it the wait is bounded by the call's ctx alone.
+// WithWait limits how long a call waits for a lock. It does not limit the work. During the wait,
+// errors that match [ErrUnavailable] are retried with backoff; other errors end the call at once.
+// Without WithWait, a call waits until its context is done or the backend returns an error.
 func WithWait(d time.Duration) Option {
 	return positive("WithWait", d, func(s *settings) { s.wait, s.noWait = d, false })
 }
@@ -162,13 +168,13 @@ func WithHolder(label string) Option {
 	})
 }
 
-// WithMinHold keeps the lock for at least d from its grant, also if it is released earlier, so that schedulers whose clocks
-// differ by less than d run a job once. It is not kept when it was lost. A release that comes earlier answers without asking the server: a
-// loss of which nobody had told by then, neither the backend nor a heartbeat, is only logged. d is at most the TTL. If the Client is closed or the
-// process ends meanwhile, the server keeps the lock until the TTL is over: choose one that is not much longer than d. Where a lock ends with
-// its client's session (PostgreSQL, see EarlyFreeDisconnect) Close waits until d is over, and a process that ends without it frees the lock.
-func WithMinHold(d time.Duration) Option {
-	return positive("WithMinHold", d, func(s *settings) { s.minHold = d })
+// WithMargin ends a lock, and cancels its context, d before the server can expire it. Choose the time
+// that the work needs to stop. The default and minimum is 1% of the TTL plus 2 ms.
+//
+// Renewals must succeed within the TTL minus d, so the default heartbeat is a third of that.
+// The margin does not help if the lock is revoked before it expires.
+func WithMargin(d time.Duration) Option {
+	return positive("WithMargin", d, func(s *settings) { s.margin = d })
 }
 
 // WithMaxHold stops renewing a lock d after its grant, so that work that is stuck does not hold it for ever: the lock is
@@ -195,8 +201,8 @@ func WithReleaseTimeout(d time.Duration) Option {
 	return positive("WithReleaseTimeout", d, func(s *settings) { s.releaseTimeout = d })
 }
 
-// WithLogger sets where a Client reports what no caller is told: failing renewals and clean-ups, and releases with an
-// unknown outcome after good work. The default is nowhere.
+// WithLogger sets the logger for lost locks, failed renewals and clean-ups, releases with an unknown
+// outcome, and the backend's warnings. By default nothing is logged.
 func WithLogger(l *slog.Logger) Option {
 	return option(func(s *settings) error {
 		if l == nil {

@@ -1,9 +1,13 @@
-// Package membackend keeps locks in this process's memory. It is the reference implementation of the contract in
-// [locker.Locker], small enough to be read as its explanation, and a test double for programs that use locks: it works
-// inside testing/synctest bubbles, [Store.Expire] takes a lock away, and [Store.Holdings] tells who holds what.
+// Package membackend keeps locks in this process's memory. It is a small implementation of
+// [locker.Locker] and a test double for programs that use locks. It works in testing/synctest bubbles.
 //
-// A [Store] stands for the server and a [Backend] for one client's connection to it. Several Backends of one Store
-// exclude each other like several processes.
+// A [Store] stands for the server, and a [Backend] for one client's connection to it. Backends of one
+// Store exclude each other like processes. [Store.Lose] and [Store.SetAvailable] inject faults, and
+// [Store.Holdings] lists the held locks.
+//
+// # URLs
+//
+// mem://NAME opens the process-wide store of that name. It has no parameters.
 package membackend
 
 import (
@@ -17,11 +21,8 @@ import (
 	"time"
 
 	"github.com/locker/locker"
+	"github.com/locker/locker/internal/backend"
 )
-
-// remembered is how long a finished request's ID is known, so that a repeated Release is answered like the first and a
-// withdrawn request that comes late is refused.
-const remembered = 15 * time.Second
 
 var errForeignLease = errors.New("the lease was not granted by this store: extend and release with the Locker that granted it")
 
@@ -30,8 +31,8 @@ type Store struct {
 	mu        sync.Mutex
 	lastToken uint64 // of all keys, so that a key without holder needs no memory
 	keys      map[string]*key
-	finished  map[string]struct{} // request IDs that were released or withdrawn
-	forget    []finished          // the same, oldest first
+	finished  backend.Finished
+	down      bool // see SetAvailable
 }
 
 // A key is in Store.keys while it is held; when it is free, nobody waits for it.
@@ -54,14 +55,9 @@ type waiter struct {
 	granted chan locker.Lease // has room for the one grant; closed when the request waits no more
 }
 
-type finished struct {
-	id string
-	at time.Time
-}
-
 // NewStore makes a store without locks.
 func NewStore() *Store {
-	return &Store{keys: make(map[string]*key), finished: make(map[string]struct{})}
+	return &Store{keys: make(map[string]*key)}
 }
 
 // enter grants the key to req if it is free, else queues req. An ID is granted and queued once, however often it asks.
@@ -70,7 +66,9 @@ func (s *Store) enter(req locker.Request) (lease locker.Lease, queued *waiter, e
 	defer s.mu.Unlock()
 	k := s.live(req.Key)
 	switch {
-	case s.isFinished(req.ID):
+	case s.down:
+		return lease, nil, locker.ErrUnavailable
+	case s.finished.Has(req.ID):
 		return lease, nil, errors.New("this request was withdrawn")
 	case k == nil:
 		return s.grant(req), nil, nil
@@ -154,7 +152,7 @@ func (s *Store) release(lease locker.Lease) error {
 	cleanUp := lease.Token == 0
 	if k := s.live(lease.Key); k != nil {
 		if k.holder.lease.ID == lease.ID {
-			s.finish(lease.ID)
+			s.finished.Add(lease.ID)
 			s.free(lease.Key, k)
 			return nil
 		}
@@ -168,28 +166,12 @@ func (s *Store) release(lease locker.Lease) error {
 	}
 	switch {
 	case cleanUp:
-		s.finish(lease.ID)
+		s.finished.Add(lease.ID)
 		return nil
-	case s.isFinished(lease.ID):
+	case s.finished.Has(lease.ID):
 		return nil
 	}
 	return locker.ErrLost
-}
-
-func (s *Store) finish(id string) {
-	if !s.isFinished(id) {
-		s.finished[id] = struct{}{}
-		s.forget = append(s.forget, finished{id, time.Now()})
-	}
-}
-
-func (s *Store) isFinished(id string) bool {
-	for len(s.forget) > 0 && time.Since(s.forget[0].at) > remembered {
-		delete(s.finished, s.forget[0].id)
-		s.forget = s.forget[1:]
-	}
-	_, ok := s.finished[id]
-	return ok
 }
 
 // evict takes key away from the grant that holds it, or from the one with token if that is not zero. The holder is told at once.
@@ -208,9 +190,6 @@ func (s *Store) evict(name string, token uint64) bool {
 	}
 	return true
 }
-
-// Expire takes a key away from whoever holds it, as an operator or a server without memory would, and tells whether it was held.
-func (s *Store) Expire(key string) bool { return s.evict(key, 0) }
 
 // Holdings tells who holds what, sorted by key.
 func (s *Store) Holdings() []locker.Holding {
@@ -365,7 +344,7 @@ func (b *Backend) ready(ctx context.Context) error {
 	case <-b.closed:
 		return locker.ErrClosed
 	default:
-		return ctx.Err()
+		return cmp.Or(ctx.Err(), b.store.available())
 	}
 }
 
@@ -380,10 +359,4 @@ func (b *Backend) own(lease locker.Lease) error {
 	return nil
 }
 
-// failed wraps err for its caller; ErrHeld and ErrLost are answers, not failures.
-func failed(op, key string, err error) error {
-	if err == nil || err == locker.ErrLost || errors.As(err, new(*locker.HeldError)) { //nolint:errorlint // only the bare answer
-		return err
-	}
-	return &locker.Error{Op: op, Key: key, Backend: "memory", Err: err}
-}
+func failed(op, key string, err error) error { return backend.Wrap("memory", op, key, err) }

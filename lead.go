@@ -1,0 +1,96 @@
+package locker
+
+import (
+	"context"
+	"errors"
+	"time"
+)
+
+// maxLeadErrors is how many consecutive errors other than outages make Lead give up.
+const maxLeadErrors = 3
+
+// Lead elects one leader among all callers with the same key, and runs fn while this caller leads.
+// Each term is one lock with its own token, held as by [Client.Do]. When the lock is lost, Lead cancels
+// fn's context, waits for fn and the compensation to return, and campaigns again. Within one Client,
+// two terms for a key never overlap, even if fn is slow to stop.
+//
+// Lead retries outages with backoff for as long as they last, and ignores WithWait and WithNoWait.
+// It returns:
+//
+//   - fn's result, if fn returns while it still leads. The lock is released.
+//   - An error matching ctx's error when ctx is done, or ErrClosed after Shutdown or Close.
+//   - Any other error, such as bad credentials, that ends three campaigns in a row.
+func (c *Client) Lead(ctx context.Context, key string, fn func(ctx context.Context, lock *Lock) error, opts ...DoOption) error {
+	s, err := with(c.defaults, opts)
+	if err == nil {
+		err = s.validateKey(key)
+	}
+	if err == nil && fn == nil {
+		err = errors.New("the function is nil")
+	}
+	if err == nil && c.enclosing(ctx, key) != nil {
+		err = errNested
+	}
+	if err == nil {
+		err = c.begin(&c.jobs)
+	}
+	if err != nil {
+		return &Error{Op: "lead", Key: key, Err: err}
+	}
+	defer c.jobs.Done()
+
+	unlimited := *s
+	unlimited.wait, unlimited.noWait = 0, false
+	call := within(ctx, c.ctx, 0)
+	defer call.end()
+	err = c.campaign(call, key, fn, &unlimited)
+	stopped := ctx.Err()
+	if stopped == nil {
+		stopped = context.Cause(c.ctx)
+	}
+	if stopped == nil || errors.Is(err, stopped) {
+		return err
+	}
+	if err != nil && err != call.Err() { //nolint:errorlint // keeps everything but a bare ctx.Err()
+		stopped = errors.Join(stopped, err)
+	}
+	return &Error{Op: "lead", Key: key, Err: stopped}
+}
+
+// campaign runs terms until ctx is done, fn resigns, or an error persists.
+func (c *Client) campaign(ctx context.Context, key string, fn func(context.Context, *Lock) error, s *settings) error {
+	if _, err := c.leaders.take(ctx, key); err != nil {
+		return err
+	}
+	defer c.leaders.pass(key)
+
+	for retries, failures := 0, 0; ; retries++ {
+		lock, err := c.acquire(ctx, key, s)
+		switch {
+		case err == nil:
+			if err = lock.run(ctx, fn); !lock.wasLost() || ctx.Err() != nil {
+				return err
+			}
+			failures = 0
+			if time.Since(lock.acquired) > maxRetryDelay {
+				retries = 0
+			}
+		case ctx.Err() != nil:
+			return ctx.Err()
+		case errors.Is(err, ErrUnavailable):
+			failures = 0
+		default:
+			if failures++; failures == maxLeadErrors {
+				return err
+			}
+		}
+		s.logger.WarnContext(ctx, "campaigning again", "key", key, "error", err)
+		if !pause(ctx, retries) {
+			return ctx.Err()
+		}
+	}
+}
+
+// wasLost reports whether Release, which has returned, found the lock lost. The error of the work
+// cannot tell, because it may be about another lock.
+func (l *Lock) wasLost() bool { return errors.Is(l.Err(), ErrLost) || errors.Is(l.answer, ErrLost) }

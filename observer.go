@@ -1,0 +1,106 @@
+package locker
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"time"
+)
+
+// An Observer receives a Client's events, for metrics and tracing. The context has the values of the
+// call that acquired the lock, and may be canceled. An Observer is called from several goroutines.
+// It must return quickly, and must not release locks or close the Client.
+//
+// Every successful EventAcquire is followed by exactly one EventRelease or EventLoss.
+type Observer func(ctx context.Context, event Event)
+
+// WithObserver sets the [Observer]. The lockerotel module provides one for OpenTelemetry.
+func WithObserver(observer Observer) Option {
+	return option(func(s *settings) error {
+		if observer == nil {
+			return errors.New("WithObserver(nil): omit the option to observe nothing")
+		}
+		s.observer = observer
+		return nil
+	})
+}
+
+// Event describes something that has just happened to a lock. Fields may be added.
+type Event struct {
+	Kind     EventKind
+	Backend  string        // Capabilities.Backend
+	Key      string        // as the caller named it, without a slot suffix
+	Token    uint64        // zero for a failed acquire
+	Duration time.Duration // depends on Kind
+	Reason   Reason        // set for EventLoss and EventCompensate
+	Err      error         // nil on success; a *LostError for EventLoss
+}
+
+// EventKind identifies an [Event]. Kinds may be added.
+type EventKind uint8
+
+// The kinds of event, with the meaning of their Duration.
+const (
+	EventAcquire    EventKind = iota + 1 // the wait, including the local queue and retries
+	EventRenew                           // the request
+	EventLoss                            // how long the lock was held
+	EventRelease                         // how long the lock was held
+	EventCompensate                      // how long the compensation ran
+)
+
+// String returns "acquire", "renew", "loss", "release" or "compensate".
+func (k EventKind) String() string {
+	names := [...]string{"", "acquire", "renew", "loss", "release", "compensate"}
+	if k > 0 && int(k) < len(names) {
+		return names[k]
+	}
+	return fmt.Sprintf("EventKind(%d)", uint8(k))
+}
+
+func (c *Client) observe(ctx context.Context, s *settings, event Event) {
+	if s.observer != nil {
+		event.Backend = c.backend()
+		s.observer(ctx, event)
+	}
+}
+
+// observe reports an event, unless the lock is a surplus permit that no caller has seen.
+func (l *Lock) observe(event Event) {
+	if l.isPublished() {
+		event.Key, event.Token = l.key, l.Token()
+		l.client.observe(l.ctx, l.settings, event)
+	}
+}
+
+func (l *Lock) isPublished() bool {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return l.published
+}
+
+// publish reports the acquire of a lock that is about to be returned, and enables its later events.
+func (l *Lock) publish(key string, waited time.Duration) {
+	l.client.observe(l.ctx, l.settings, Event{Kind: EventAcquire, Key: key, Token: l.Token(), Duration: waited})
+	l.mu.Lock()
+	l.key, l.published = key, true
+	lost := l.end != nil
+	l.mu.Unlock()
+	if lost {
+		l.reportLoss()
+	}
+}
+
+// reportLoss reports a lost lock once. Release calls it too, so that the loss precedes compensation.
+func (l *Lock) reportLoss() {
+	l.lossReport.Do(func() { l.reportEnd(l.Err(), time.Now()) })
+}
+
+// reportEnd reports a loss if err is one, and a release otherwise.
+func (l *Lock) reportEnd(err error, at time.Time) {
+	event := Event{Kind: EventRelease, Duration: at.Sub(l.acquired), Err: err}
+	if lost, ok := errors.AsType[*LostError](err); ok {
+		event.Kind, event.Reason = EventLoss, lost.Reason
+		l.settings.logger.WarnContext(l.ctx, "lock lost", "key", lost.Key, "token", lost.Token, "reason", lost.Reason.String())
+	}
+	l.observe(event)
+}

@@ -1,0 +1,160 @@
+package locker
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"time"
+)
+
+// Release gives up the lock. It uses only the values of ctx, so it works after ctx is canceled.
+// [WithReleaseTimeout] limits how long it takes.
+//
+// Release returns nil if the server has freed the lock, and an error matching ErrLost if the lock was
+// lost earlier. After any other error the outcome is unknown: the lock is no longer renewed, and
+// expires with its TTL. A second call returns the same result. Once Release has returned nil, the
+// Client sends no more requests for the lock, except those of a minimum hold.
+func (l *Lock) Release(ctx context.Context) error { return l.release(ctx, l.settings.minHold) }
+
+// discard releases a lock under which no work has run, ignoring the minimum hold.
+func (l *Lock) discard(ctx context.Context) {
+	_ = l.release(ctx, 0) // on failure the lock expires
+}
+
+func (l *Lock) release(ctx context.Context, minHold time.Duration) error {
+	l.mu.Lock()
+	now := l.client.clock.Now()
+	end := l.check(now)
+	switch {
+	case end == nil:
+		l.end = ErrReleased
+		l.cancel(ErrReleased) // ends renewals too
+		l.timer.Stop()
+		l.released = make(chan struct{})
+		l.client.work.Add(1) // Close waits for the observer too
+		defer l.client.work.Done()
+		l.mu.Unlock()
+		l.answer = l.giveUp(ctx, minHold)
+		close(l.released)
+		l.reportEnd(l.answer, now.Mono)
+		return l.answer
+	case l.released != nil:
+		l.mu.Unlock()
+		<-l.released
+		return l.answer
+	default: // lost: the clean-up need not wait any longer
+		l.cleanAt = now.Mono
+		l.timer.Reset(0)
+		l.mu.Unlock()
+		l.reportLoss()
+		return end
+	}
+}
+
+func (l *Lock) giveUp(ctx context.Context, minHold time.Duration) error {
+	bounded := within(context.WithoutCancel(ctx), nil, l.settings.releaseTimeout)
+	defer bounded.end()
+	if err := l.quiet(bounded); err != nil {
+		l.client.work.Go(l.cleanUp)
+		return &Error{Op: "release", Key: l.lease.Key, Backend: l.client.backend(), Err: err}
+	}
+	if minHold > 0 && l.keepFor(bounded, minHold) {
+		return nil
+	}
+	// The next in this process asks meanwhile, so that a backend can send both requests together. Should the second
+	// overtake the first, it waits at the server.
+	l.mu.Lock()
+	l.passTurn()
+	l.mu.Unlock()
+	err := l.client.release(bounded, l.lease, l.settings)
+	l.gone()
+	return l.releaseAnswer(err)
+}
+
+// errOverdue is the outcome of a release that came, or was answered, when the lock's time was over. The work had ended before: that the lock is
+// not held any more by then does not make it a loss.
+var errOverdue = errors.New("the server has answered after the lock's deadline, and that the lock is not held any more: it has ended by itself, unless it was taken away before")
+
+func (l *Lock) releaseAnswer(err error) error {
+	if !errors.Is(err, ErrLost) {
+		return err
+	}
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if l.left(l.client.clock.Now()) <= 0 {
+		return &Error{Op: "release", Key: l.lease.Key, Backend: l.client.backend(), Err: errOverdue}
+	}
+	return &LostError{Key: l.lease.Key, Token: l.lease.Token, Reason: ReasonTaken}
+}
+
+// quiet waits for renewals under way; the end of the lock's context has ended them.
+func (l *Lock) quiet(ctx context.Context) error {
+	l.mu.Lock()
+	if l.tries == 0 {
+		l.mu.Unlock()
+		return nil
+	}
+	if l.idle == nil {
+		l.idle = make(chan struct{})
+	}
+	idle := l.idle
+	l.mu.Unlock()
+	select {
+	case <-idle:
+		return nil
+	case <-ctx.Done():
+		return fmt.Errorf("a renewal did not end with its context: %w", ctx.Err())
+	}
+}
+
+// cleanUp releases a lock at the server that has ended for its holder already.
+func (l *Lock) cleanUp() {
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(l.ctx), l.settings.releaseTimeout)
+	defer cancel()
+	err := l.quiet(ctx)
+	if err == nil {
+		err = l.client.release(ctx, l.lease, l.settings)
+	}
+	switch {
+	case err != nil && !errors.Is(err, ErrLost):
+		l.settings.logger.DebugContext(ctx, "clean-up of an ended lock failed", "key", l.lease.Key, "token", l.lease.Token, "error", err)
+	case err != nil && errors.Is(l.Err(), ErrReleased) && l.left(l.client.clock.Now()) > 0:
+		l.settings.logger.WarnContext(ctx, "the lock had been taken away before its release reached the server", "key", l.lease.Key, "token", l.lease.Token)
+	}
+	l.gone()
+}
+
+// gone ends the lock's life in the Client.
+func (l *Lock) gone() {
+	l.mu.Lock()
+	l.passTurn()
+	l.mu.Unlock()
+	l.client.drop(l)
+}
+
+// release asks until the server has answered or ctx, which has a deadline, is over. ErrLost is a loss only as the first
+// answer: after a try with an unknown outcome it says that this try has released the lock.
+func (c *Client) release(ctx context.Context, lease Lease, s *settings) error {
+	over, _ := ctx.Deadline()
+	for try := 0; ; try++ {
+		call := within(ctx, nil, s.releaseTimeout/3)
+		err := c.locker.Release(call, lease)
+		call.end()
+		switch {
+		case err == nil:
+			return nil
+		case try > 0 && errors.Is(err, ErrLost):
+			s.logger.InfoContext(ctx, "a release was answered only when repeated, and then that the lock is not held: the first try has released it",
+				"key", lease.Key, "token", lease.Token)
+			return nil
+		case errors.Is(err, ErrLost), errors.Is(err, ErrClosed), errors.Is(err, errors.ErrUnsupported):
+			return err
+		}
+		pause := backoff(s.releaseTimeout/500, s.releaseTimeout/8, try)
+		if time.Until(over) <= pause {
+			return err
+		}
+		timer := time.NewTimer(pause)
+		<-timer.C
+	}
+}

@@ -1,0 +1,103 @@
+package locker
+
+import (
+	"context"
+	"maps"
+	"slices"
+)
+
+// Shutdown closes the Client without interrupting running work. It refuses new acquires, ends waits
+// with ErrClosed and cancels the contexts of [Client.Lead]. It keeps renewing held locks until every
+// Do and its compensation have returned and every lock from Acquire has been released. It also waits
+// for minimum holds that depend on this process (see [WithMinHold]). Then it calls Close.
+//
+// If ctx is done first, Shutdown cancels the remaining locks' contexts with the cause ErrClosed and
+// returns ctx's error. Those locks are still renewed until their work returns, and the Client closes
+// itself afterwards. Do not call Close in that case: it would release them at once.
+//
+// Shutdown must not be called from work, a compensation or a callback, because it waits for them.
+func (c *Client) Shutdown(ctx context.Context) error {
+	locks := c.refuse()
+	for _, l := range locks {
+		l.mu.Lock()
+		if l.inMinHold() {
+			l.leaveToServer()
+		}
+		l.mu.Unlock()
+	}
+	closed := make(chan error, 1)
+	go func() {
+		c.jobs.Wait()
+		c.work.Wait()
+		closed <- c.Close()
+	}()
+	select {
+	case err := <-closed:
+		return err
+	case <-ctx.Done():
+		for _, l := range locks {
+			l.interrupt()
+		}
+		return ctx.Err()
+	}
+}
+
+// Close ends waits with ErrClosed, ends held locks with ReasonClosed, and releases them at once, even
+// if their work is still running. Use [Client.Shutdown] to let the work finish. A running Do loses its
+// lock and runs its compensation, for which Close does not wait. For a lock in its minimum hold, see
+// [WithMinHold].
+//
+// Close waits for the Client's goroutines and callbacks, so a callback must not call it. It closes the
+// Locker only if Open created it. A second Close waits for the first and returns nil.
+func (c *Client) Close() error {
+	if c.closed.Swap(true) {
+		<-c.done
+		return nil
+	}
+	defer close(c.done)
+	locks := c.refuse()
+	c.halt()
+	for _, l := range locks {
+		l.close()
+	}
+	c.work.Wait()
+	if c.owned {
+		return c.locker.Close()
+	}
+	return nil
+}
+
+// refuse ends all waits, refuses further calls and grants, and returns the remaining locks.
+func (c *Client) refuse() []*Lock {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.cancel(ErrClosed)
+	return slices.Collect(maps.Keys(c.locks))
+}
+
+// interrupt cancels the lock's context and moves its renewals to a context of their own.
+func (l *Lock) interrupt() {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if l.ctx.Err() == nil {
+		l.cancel(ErrClosed)
+		l.renewals, l.cancel = context.WithCancelCause(context.WithoutCancel(l.ctx))
+	}
+}
+
+// close ends the lock because the Client is closing.
+func (l *Lock) close() {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	now := l.client.clock.Now()
+	switch {
+	case l.check(now) == nil:
+		l.lose(ReasonClosed, now)
+	case l.inMinHold():
+		l.leaveToServer()
+	case l.cleanAt.IsZero() || l.cleaning: // a release or clean-up is in progress
+	default:
+		l.cleanAt = now.Mono
+		l.timer.Reset(0)
+	}
+}

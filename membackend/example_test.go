@@ -127,3 +127,25 @@ func Example_url() {
 	// true
 	// <nil>
 }
+
+func ExampleStore_Lose() {
+	store := membackend.NewStore()
+	client, err := locker.New(store.Locker())
+	if err != nil {
+		log.Fatal(err)
+	}
+	defer client.Close()
+	fmt.Println(client.Do(context.Background(), "report", func(context.Context, *locker.Lock) error {
+		store.Lose("report", locker.ReasonDisconnected)
+		return nil
+	}))
+	// Output: locker: lock "report" (token 1) lost: disconnected
+}
+
+func ExampleStore_SetAvailable() {
+	store := membackend.NewStore()
+	store.SetAvailable(false)
+	_, err := store.Locker().Inspect(context.Background(), "report")
+	fmt.Println(errors.Is(err, locker.ErrUnavailable))
+	// Output: true
+}

@@ -1,0 +1,36 @@
+package locker_test
+
+import (
+	"context"
+	"strings"
+	"testing"
+
+	"github.com/locker/locker"
+)
+
+func TestNestedLockFailsAtOnce(t *testing.T) {
+	type valueKey struct{}
+	bubble(t, func(t *testing.T) {
+		_, c := setup(t)
+		var detached <-chan error
+		err := c.Do(t.Context(), "k", func(ctx context.Context, l *locker.Lock) error {
+			again := func(ctx context.Context, _ *locker.Lock) error { return c.Do(ctx, "k", noWork) }
+			for name, err := range map[string]error{
+				"work's context": again(ctx, nil),
+				"lock's context": again(l.Context(), nil),
+				"with a value":   again(context.WithValue(ctx, valueKey{}, 1), nil),
+				"two levels":     c.Do(ctx, "other", again),
+				"DoAll":          c.DoAll(ctx, []string{"a", "k"}, mustNotRun(t)),
+				"Lead":           c.Lead(ctx, "k", noWork),
+			} {
+				if err == nil || !strings.Contains(err.Error(), "not reentrant") {
+					t.Errorf("%s: got %v, want an error about reentrancy", name, err)
+				}
+			}
+			detached = background(func() error { return again(context.WithoutCancel(ctx), nil) })
+			return nil
+		})
+		matches(t, err, nil)
+		matches(t, <-detached, nil)
+	})
+}

@@ -1,0 +1,43 @@
+package locker_test
+
+import (
+	"errors"
+	"testing"
+	"time"
+
+	"github.com/locker/locker"
+)
+
+func TestMinHoldBeyondTheTTL(t *testing.T) {
+	const hold = 4 * ttl
+	for name, test := range map[string]struct {
+		longLease    fate // the result of the first Extend
+		early        locker.EarlyFree
+		close        bool // instead of Shutdown
+		closed, free time.Duration
+	}{
+		"one long lease":    {longLease: delivered, free: hold},
+		"renewals":          {longLease: answers(errors.ErrUnsupported), closed: hold - ttl, free: hold},
+		"renewals, closed":  {longLease: answers(errors.ErrUnsupported), close: true, free: ttl},
+		"a session":         {longLease: delivered, early: locker.EarlyFreeDisconnect, closed: hold, free: hold},
+		"a session, closed": {longLease: delivered, early: locker.EarlyFreeDisconnect, close: true, closed: ttl, free: ttl},
+	} {
+		t.Run(name, func(t *testing.T) {
+			bubble(t, func(t *testing.T) {
+				s, c := setup(t)
+				s.early = test.early
+				s.on("extend", first(test.longLease))
+				matches(t, c.Do(t.Context(), "k", noWork, locker.WithMinHold(hold)), nil)
+				equal(t, "Do returned at", s.now(), 0)
+				if test.close {
+					matches(t, c.Close(), nil)
+				} else {
+					matches(t, c.Shutdown(t.Context()), nil)
+				}
+				equal(t, "closed at", s.now(), test.closed)
+				acquire(t, s.rival())
+				equal(t, "next grant", s.now(), test.free)
+			})
+		})
+	}
+}

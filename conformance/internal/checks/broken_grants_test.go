@@ -328,6 +328,8 @@ func pilesUp(connections bool) fault {
 }
 
 // staysShort grants what is enough at first, and extends it by no more.
+//
+//nolint:staticcheck // existing backends may still honor FirstTTL
 func staysShort(f *faulty) {
 	f.acquire = func(ctx context.Context, req locker.Request) (locker.Lease, error) {
 		if req.FirstTTL > 0 {

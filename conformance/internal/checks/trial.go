@@ -201,7 +201,9 @@ func ttl(d time.Duration) func(*locker.Request) {
 	return func(req *locker.Request) { req.TTL = d }
 }
 
-// modest makes a request with an odd number content with a quarter of its TTL at first.
+// modest allows a first lease of a quarter of the TTL if i is odd.
+//
+//nolint:staticcheck // existing backends may still honor FirstTTL
 func modest(i int) func(*locker.Request) {
 	return func(req *locker.Request) { req.FirstTTL = time.Duration(i%2) * req.TTL / 4 }
 }

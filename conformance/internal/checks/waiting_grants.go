@@ -47,6 +47,7 @@ func waitedGrant(t *trial) {
 		t.pass(t.TTL * time.Duration(1+i%4) / 4) // much of a timer that began with the wait would be over
 		t.release(holder, held)
 		g := receive(t, granted, max(t.caps.Fallback+t.slack, t.freed())+t.TTL/2, "a waiter gets the key that was released")
+		//nolint:staticcheck // existing backends may still honor FirstTTL
 		if least := cmp.Or(t.request(key, modest(i/8)).FirstTTL, t.TTL); g.lease.TTL < least {
 			t.Errorf(Hygiene, "the lease has a TTL of %v, want at least %v", g.lease.TTL, least)
 		}

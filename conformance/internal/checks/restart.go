@@ -13,6 +13,7 @@ var restartChecks = []check{
 		clause: "A lock survives a short server pause. In a long one, it is reported lost before " +
 			"another client can acquire it.",
 		needs: needPause,
+		alone: true, // the pause leaves only a third of the TTL for a renewal
 		hurts: true,
 		run:   serverPause,
 	},

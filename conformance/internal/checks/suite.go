@@ -24,7 +24,7 @@ type check struct {
 	name   string // stable: people quote it
 	clause string // of the contract: what must be true, printed when it is not
 	needs  need   // what the harness must offer
-	alone  bool   // keeps the processors busy: runs by itself, after those that bear company
+	alone  bool   // needs the processors: runs by itself, after the concurrent checks
 	hurts  bool   // hurts the server: runs by itself, after all others
 	long   bool   // takes several TTLs: begins before the others
 	run    func(t *trial)
@@ -90,7 +90,7 @@ func schedule(checks []check, atOnce int, run func(check)) {
 	hurt(checks, run)
 }
 
-// work runs the checks that hurt no server: first those that bear company, so many at a time, then the others.
+// work runs the checks that need the processors: the concurrent ones, then those that run alone.
 func work(checks []check, atOnce int, run func(check)) {
 	var wg, background sync.WaitGroup
 	othersDone := make(chan struct{})
@@ -115,17 +115,19 @@ func work(checks []check, atOnce int, run func(check)) {
 	wg.Wait()
 	close(othersDone)
 	background.Wait()
-	for _, r := range checks {
-		if r.alone {
-			run(r)
+	for _, hurts := range []bool{false, true} {
+		for _, r := range checks {
+			if r.alone && r.hurts == hurts {
+				run(r)
+			}
 		}
 	}
 }
 
-// hurt runs those that hurt the server, and wait most of the time for what comes of it.
+// hurt runs the remaining checks, which disrupt the server and mostly wait.
 func hurt(checks []check, run func(check)) {
 	for _, r := range checks {
-		if r.hurts {
+		if r.hurts && !r.alone {
 			run(r)
 		}
 	}

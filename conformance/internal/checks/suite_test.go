@@ -204,7 +204,7 @@ func TestScheduleRunsChecksThatAreAloneLast(t *testing.T) {
 	var mu sync.Mutex
 	running, most := 0, 0
 	var order []string
-	checks := []check{{name: "hurts", hurts: true}, {name: "alone", alone: true}}
+	checks := []check{{name: "hurts", hurts: true}, {name: "both", alone: true, hurts: true}, {name: "alone", alone: true}}
 	for range 40 {
 		checks = append(checks, check{name: "together"})
 	}
@@ -229,7 +229,7 @@ func TestScheduleRunsChecksThatAreAloneLast(t *testing.T) {
 		running--
 		mu.Unlock()
 	})
-	if len(order) != 43 || !slices.Equal(order[40:], []string{"alone", "alone", "hurts"}) {
+	if len(order) != 44 || !slices.Equal(order[40:], []string{"alone", "alone", "both", "hurts"}) {
 		t.Errorf("the order was %q", order)
 	}
 	if most != atOnce {

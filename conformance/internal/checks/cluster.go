@@ -262,6 +262,10 @@ func leaderPaused(t *trial) {
 		client, nets[i] = t.client()
 		locks[i] = t.hold(client, t.key(word(8)))
 	}
+	if t.caps.EarlyFree&locker.EarlyFreeFailover == 0 {
+		// The other locks may expire before the check can see that the cluster has dropped them.
+		defer t.survived(observer, t.acquire(observer, t.key("long"), ttl(long)))
+	}
 	leader := m.leader()
 	m.pause(leader)
 	t.pass(t.Cluster.Election + t.TTL/2) // another one leads by now, and trust is short
@@ -280,6 +284,15 @@ func leaderPaused(t *trial) {
 		_, granted := t.takeOverAnyway(observer, locks[i], cut.Add(t.freedByNext()))
 		t.knew(locks[i], granted)
 	})
+}
+
+// survived verifies that a lease is still held after a failover, and releases it.
+func (t *trial) survived(l locker.Locker, lease locker.Lease) {
+	if t.failed() || early(lease, time.Now()) < t.TTL {
+		return
+	}
+	t.mustBeHeld(l, lease.Key)
+	t.release(l, lease)
 }
 
 // evictedByFailover fails the check if a lock was given to another, and its holder, whose link is alive, is not told by its next

@@ -179,9 +179,28 @@ func noResurrection(t *trial) {
 	})
 }
 
-// conservativeDeadline checks deadlines behind a link that takes a tenth of the TTL each way, which is 200 ms of 2 s.
+// slowLatency returns the one-way latency at which an Extend takes a fifth of the TTL. It measures
+// time because a count of requests would include those that are sent in parallel.
+func (t *trial) slowLatency(l locker.Locker, net *Network) time.Duration {
+	lease := t.acquire(l, t.key("latency"), ttl(long))
+	latency, trips := t.TTL/10, 4 // with more trips, the safety margin could hide a late Start
+	net.Delay(latency, latency)
+	for range 2 {
+		began := time.Now()
+		if _, err := l.Extend(t.ctx, lease); err != nil {
+			t.Fatalf(Liveness, "Extend on a slow network: %v", err)
+		}
+		trips = min(trips, max(1, int(time.Since(began)/(2*latency))))
+	}
+	net.Heal()
+	t.release(l, lease)
+	return latency / time.Duration(trips)
+}
+
+// conservativeDeadline checks the deadlines of new and renewed leases on a slow network.
 func conservativeDeadline(t *trial) {
-	observer, _ := t.open()
+	observer, observerNet := t.open()
+	latency := t.slowLatency(observer, observerNet)
 	t.parallel(10, func(i int) {
 		client, _, net := t.spied()
 		net.Delay(t.TTL/10, t.TTL/10)
@@ -189,10 +208,11 @@ func conservativeDeadline(t *trial) {
 		_, granted := t.takeOver(observer, lock, time.Now().Add(t.freed()))
 		t.knew(lock, granted)
 
+		net.Delay(latency, latency)
 		lock = t.hold(client, t.key(strconv.Itoa(i)+"/renewed"))
 		t.pass(t.TTL + rand.N(t.TTL/3))
 		if err := lock.Err(); err != nil {
-			t.Errorf(Liveness, "the lock was lost with a round trip of only a fifth of the TTL: %v", err)
+			t.Errorf(Liveness, "the lock was lost although Extend takes only a fifth of the TTL: %v", err)
 		}
 		net.Cut()
 		_, granted = t.takeOver(observer, lock, time.Now().Add(t.freed()))

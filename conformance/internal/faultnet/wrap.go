@@ -2,6 +2,7 @@ package faultnet
 
 import (
 	"context"
+	"net"
 	"sync"
 	"time"
 
@@ -69,9 +70,10 @@ func (w *wrapped) Close() error {
 
 // call is one request of a wrapped Locker and its reply.
 type call struct {
-	net *Network
-	ctx *crossed
-	act func(ctx context.Context, late bool) (locker.Lease, error)
+	net  *Network
+	ctx  *crossed
+	sent time.Time
+	act  func(ctx context.Context, late bool) (locker.Lease, error)
 
 	// Everything below belongs to net.mu.
 	changed   *sync.Cond // what the caller and serve wait for
@@ -104,7 +106,7 @@ func (w *wrapped) call(
 	}
 	n.countRequest([]byte(key), []byte(id))
 	c := n.newCall(ctx, true)
-	c.act = act
+	c.act, c.sent = act, time.Now()
 	defer context.AfterFunc(ctx, n.waker(c.changed))()
 	n.started.Go(c.serve)
 	for {
@@ -112,7 +114,7 @@ func (w *wrapped) call(
 		case c.done:
 			return c.lease, c.err
 		case c.broken != nil:
-			return fail(c.broken)
+			return fail(&net.OpError{Op: "read", Err: c.broken}) // as a real connection reports it
 		case w.closed:
 			c.abandoned = true
 			return fail(locker.ErrClosed)
@@ -161,12 +163,11 @@ func (c *call) serve() {
 		delete(n.calls, c)
 		c.changed.Broadcast()
 	}()
-	sent := time.Now()
 	if !c.arrives() {
 		return
 	}
 	c.arrived = true
-	way := time.Since(sent)
+	way := time.Since(c.sent)
 	late, swallow := c.abandoned, n.swallow
 
 	n.mu.Unlock()

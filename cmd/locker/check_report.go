@@ -141,7 +141,7 @@ func (p *progress) result(r conformance.Result) {
 		conformance.Skipped: colour(p.out, faint, "skipped"),
 	}[r.Outcome]
 	fmt.Fprintf(p.out, "%s  %6.2f s  %s\n", mark, r.Took.Seconds(), r.Row)
-	if r.Outcome == conformance.Failed { // The summary gives the reasons for skips.
+	if r.Outcome == conformance.Failed || r.Retries > 0 { // The summary gives the reasons for skips.
 		seen := strings.ReplaceAll(strings.TrimSpace(r.Seen), "\n", "\n            ")
 		fmt.Fprintf(p.out, "    clause: %s\n    seen:   %s\n", r.Clause, seen)
 	}

@@ -44,6 +44,10 @@ func TestCheckReport(t *testing.T) {
 			review: fixedReview{err: errors.New("denied\x1b[2J")},
 			want:   []string{"warning  review:", "denied", "No safety violation found."},
 		},
+		"repeated check": {
+			result: conformance.Result{Row: "blip", Retries: 1, Seen: "attempt 1 failed: too late"},
+			want:   []string{"attempt 1 failed: too late", "1 passed", "Repeated after a stall"},
+		},
 		"violation": {
 			result: overlap, unsafe: true,
 			want: []string{"FAILED", "1 failed", "SAFETY VIOLATION", "exclusion: hang"},

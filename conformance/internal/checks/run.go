@@ -2,7 +2,9 @@ package checks
 
 import (
 	"context"
+	"errors"
 	"fmt"
+	"os"
 	"strings"
 	"sync"
 )
@@ -49,6 +51,9 @@ func runChecksAsTests[T TestingT[T]](t T, s *suite, checks []check) {
 			mu.Lock()
 			results = append(results, result)
 			mu.Unlock()
+			if err := logRepeat(s.caps.Backend, result); err != nil {
+				t.Error(err)
+			}
 			switch result.Outcome {
 			case Failed:
 				t.Error(result)
@@ -67,6 +72,23 @@ func runChecksAsTests[T TestingT[T]](t T, s *suite, checks []check) {
 		work(checks, s.AtOnce, run)
 	}()
 	hurt(checks, run)
+}
+
+// repeatsVar names a file that collects the results of repeated checks. Without -v, go test would
+// show no trace of a check that failed and then passed.
+const repeatsVar = "LOCKER_CONFORMANCE_REPEATS"
+
+func logRepeat(backend string, r Result) error {
+	path := os.Getenv(repeatsVar)
+	if path == "" || r.Retries == 0 {
+		return nil
+	}
+	f, err := os.OpenFile(path, os.O_WRONLY|os.O_APPEND|os.O_CREATE, 0o600)
+	if err != nil {
+		return fmt.Errorf("%s: %w", repeatsVar, err)
+	}
+	_, err = fmt.Fprintf(f, "%s: %v\n", backend, r)
+	return errors.Join(err, f.Close())
 }
 
 // working is held by the one suite of this test program that keeps the processors busy. Others may hurt their servers meanwhile.

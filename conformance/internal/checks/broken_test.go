@@ -186,6 +186,7 @@ func TestEachCheckHasFailed(t *testing.T) {
 		}
 	}
 	proven["interleaved-at-expiry"] = true // by TestServerSideRaceIsCaughtWithPollingWaiters
+	proven["wait-ends-in-outage"] = true   // by TestHiddenOutageIsReported
 	for _, planted := range plantedBugs {
 		proven[planted.check] = true
 	}

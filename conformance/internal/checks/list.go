@@ -24,6 +24,7 @@ func allChecks() []check {
 		fencingChecks,
 		waitingChecks,
 		waitedChecks,
+		outageChecks,
 		operatorChecks,
 		hygieneChecks,
 	)

@@ -35,8 +35,8 @@ var waitedChecks = []check{
 
 func waitedGrant(t *trial) {
 	observer, _ := t.open()
+	holder, _ := t.open()
 	t.parallel(12, func(i int) {
-		holder, _ := t.open()
 		waiter, net := t.open()
 		key := t.key(strconv.Itoa(i))
 		held := t.acquire(holder, key, ttl(long))

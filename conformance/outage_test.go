@@ -13,31 +13,30 @@ import (
 // The suite skips wait-ends-in-outage if a backend hides an outage. This module's backends must pass.
 func TestBackendsReportOutages(t *testing.T) {
 	servertest.Long(t)
-	const check = "wait-ends-in-outage"
 	t.Run("redis", func(t *testing.T) {
 		t.Parallel()
-		mustPass(t, check, redistest.Harness(t, servertest.Redis(t, servertest.RedisOptions{})))
+		mustReportOutage(t, redistest.Harness(t, servertest.Redis(t, servertest.RedisOptions{})))
 	})
 	t.Run("redlock", func(t *testing.T) {
 		t.Parallel()
-		mustPass(t, check, redistest.RedlockHarness(t, servertest.RedisServers(t, 3)))
+		mustReportOutage(t, redistest.RedlockHarness(t, servertest.RedisServers(t, 3)))
 	})
 	t.Run("etcd", func(t *testing.T) {
 		t.Parallel()
-		mustPass(t, check, etcdtest.Harness(t, servertest.Etcd(t, servertest.EtcdOptions{})))
+		mustReportOutage(t, etcdtest.Harness(t, servertest.Etcd(t, servertest.EtcdOptions{})))
 	})
 	t.Run("postgres", func(t *testing.T) {
 		t.Parallel()
-		mustPass(t, check, pgtest.Harness(t, servertest.Postgres(t, servertest.PostgresOptions{}), ""))
+		mustReportOutage(t, pgtest.Harness(t, servertest.Postgres(t, servertest.PostgresOptions{}), ""))
 	})
 }
 
-func mustPass(t *testing.T, check string, h conformance.Harness) {
+func mustReportOutage(t *testing.T, h conformance.Harness) {
 	t.Helper()
-	r := &required{T: t, check: check}
+	r := &required{T: t, check: "wait-ends-in-outage"}
 	conformance.Run(r, h)
 	if !r.ran {
-		t.Errorf("check %q did not run", check)
+		t.Errorf("check %q did not run", r.check)
 	}
 }
 

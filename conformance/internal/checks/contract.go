@@ -317,13 +317,9 @@ func sharedTimer(t *trial) {
 		observer, _ := t.open()
 		name := fmt.Sprintf("%v beside %v, ", ttls[0], ttls[1])
 		neighbour := t.acquire(l, t.key(name+"extended"), ttl(ttls[1]))
-		abandoned := []locker.Lease{
-			t.acquire(l, t.key(name+"not extended"), ttl(ttls[0])),
-			t.acquire(l, t.key(name+"not to be extended"), ttl(ttls[0]), noExtend),
-		}
-		over := time.Now().Add(ttls[0] + t.TTL)
-		t.spawn(func() {
-			for time.Now().Before(over) {
+		renewing, stop := context.WithCancel(t.ctx)
+		t.spawn(func() { // starts now, because the next calls may be slow to open sessions
+			for renewing.Err() == nil {
 				t.pass(ttls[1] / 4)
 				fresh, err := l.Extend(t.ctx, neighbour)
 				if err != nil {
@@ -333,6 +329,14 @@ func sharedTimer(t *trial) {
 			}
 			t.mustBeHeld(observer, neighbour.Key)
 			t.release(l, neighbour)
+		})
+		abandoned := []locker.Lease{
+			t.acquire(l, t.key(name+"not extended"), ttl(ttls[0])),
+			t.acquire(l, t.key(name+"not to be extended"), ttl(ttls[0]), noExtend),
+		}
+		t.spawn(func() {
+			defer stop()
+			t.pass(ttls[0] + t.TTL)
 		})
 		for _, lease := range abandoned {
 			t.spawn(func() { t.expires(observer, lease) })

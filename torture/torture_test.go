@@ -33,6 +33,7 @@ func TestMain(m *testing.M) {
 
 // TestBroken: what a run finds wrong with lockers that are broken on purpose.
 func TestBroken(t *testing.T) {
+	servertest.Long(t)
 	t.Parallel()
 	kinds := map[string][]string{
 		"double":  {"overlap", "token", "guard"}, // the other key has tokens of its own
@@ -77,6 +78,7 @@ func TestBroken(t *testing.T) {
 
 // TestRedis: the real thing bears it. It runs alone, because it is about time.
 func TestRedis(t *testing.T) {
+	servertest.Long(t)
 	s := settings{Time: 8 * time.Second, TTL: 500 * time.Millisecond, Seed: 1, Processes: 4, Keys: 2, Out: t.TempDir()}
 	r, err := one(t.Context(), s, backends[0])
 	if errors.Is(err, servertest.ErrMissing) {
@@ -95,6 +97,7 @@ func TestRedis(t *testing.T) {
 
 // TestCommand: what is wrong with a command line or a server is said in clear words, and the exit code tells the sorts apart.
 func TestCommand(t *testing.T) {
+	servertest.Long(t)
 	t.Parallel()
 	for _, c := range []struct {
 		args []string
@@ -125,6 +128,7 @@ func TestCommand(t *testing.T) {
 
 // TestEnds: a run that is interrupted or killed leaves no process, also none that was stopped.
 func TestEnds(t *testing.T) {
+	servertest.Long(t)
 	t.Parallel()
 	for _, s := range []syscall.Signal{syscall.SIGINT, syscall.SIGKILL} {
 		t.Run(s.String(), func(t *testing.T) {

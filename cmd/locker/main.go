@@ -232,7 +232,7 @@ func badInput(err error) bool {
 	}
 	e, ok := errors.AsType[*locker.Error](err)
 	switch {
-	case !ok:
+	case !ok, errors.Is(err, locker.ErrUnavailable):
 		return false
 	case e.Backend == "file":
 		return true

@@ -7,7 +7,6 @@ import (
 	"flag"
 	"fmt"
 	"io/fs"
-	"log/slog"
 	"os"
 	"os/exec"
 	"os/signal"
@@ -66,7 +65,7 @@ go on. A SIGSTOP to locker alone (kill -STOP) leaves the command running, and no
 		o.url = urlFlag(fs)
 		fs.StringVar(&o.key, "key", "", "the lock's `NAME`; by default the command with its arguments")
 		fs.DurationVar(&o.ttl, "ttl", 15*time.Second, "how long others wait for a holder that has died: a `DURATION` such as 30s")
-		fs.DurationVar(&o.wait, "wait", 0, "how long to wait for the lock: a `DURATION`; by default as long as it takes")
+		fs.DurationVar(&o.wait, "wait", 0, "how long to wait for the server and the lock: a `DURATION`; by default no limit, but an outage ends the wait")
 		fs.BoolVar(&o.noWait, "no-wait", false, "do not wait")
 		fs.DurationVar(&o.maxHold, "max-hold", 0, "take the lock away from a command that takes longer than this `DURATION`")
 		fs.DurationVar(&o.grace, "grace", 0, "the time between SIGTERM and SIGKILL: a `DURATION`; by default a third of the TTL")
@@ -166,24 +165,24 @@ func (o *runOptions) run(ctx context.Context, args []string, given map[string]bo
 		locker.WithHeartbeat(min(o.ttl/3, (o.ttl-o.grace)/2)), // one that fails leaves time for the next before the grace begins
 		locker.WithHolder(label(args)),
 		locker.WithWarning(o.grace, o.warn),
-		locker.WithLogger(slog.New(slog.NewTextHandler(os.Stderr, &slog.HandlerOptions{Level: slog.LevelWarn}))),
+		locker.WithLogger(runLogger()),
 	}
 	if o.noWait {
 		options = append(options, locker.WithNoWait())
 	}
-	if o.wait > 0 {
-		options = append(options, locker.WithWait(o.wait))
-	}
 	if o.maxHold > 0 {
 		options = append(options, locker.WithMaxHold(o.maxHold))
 	}
-	l, err := openLocker(ctx, urlOf(*o.url))
+	l, wait, err := connect(ctx, urlOf(*o.url), o.wait)
 	close(opened)
 	<-caught
 	if err != nil {
 		return err
 	}
 	defer l.Close()
+	if wait > 0 {
+		options = append(options, locker.WithWait(wait))
+	}
 	client, err := locker.New(l, options...)
 	if err != nil {
 		return usageError{err}

@@ -5,7 +5,7 @@
 .PHONY: help setup test test-all test-long check images mmdebstrap test-containers test-matrix bench torture model update
 .NOTPARALLEL: # many tests depend on timing
 
-NESTED := bench containers
+NESTED := bench containers lockerotel
 # Code in nested modules is linted from this commit on.
 RELEASE := 2eec176
 
@@ -39,6 +39,7 @@ test-all: test-long torture test-containers ## run every test: topologies, compa
 
 test-long: setup ## run the quick and the long tests, without torture and containers
 	CI=true go test -race -shuffle=on -p 1 -parallel 4 -timeout 20m ./...
+	go -C lockerotel test -race ./...
 	CI=true go -C bench test -short ./...
 
 check: bin/golangci-lint ## vet and lint every module, and check formatting and go.mod

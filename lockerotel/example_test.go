@@ -1,0 +1,25 @@
+package lockerotel_test
+
+import (
+	"context"
+	"fmt"
+	"log"
+
+	"github.com/locker/locker"
+	"github.com/locker/locker/lockerotel"
+)
+
+func ExampleNewObserver() {
+	ctx := context.Background()
+	observer, err := lockerotel.NewObserver(lockerotel.Options{}) // uses the global providers
+	if err != nil {
+		log.Fatal(err)
+	}
+	client, err := locker.Open(ctx, "mem://example", locker.WithObserver(observer))
+	if err != nil {
+		log.Fatal(err)
+	}
+	defer client.Close()
+	fmt.Println(client.Do(ctx, "invoice/42", func(context.Context, *locker.Lock) error { return nil }))
+	// Output: <nil>
+}

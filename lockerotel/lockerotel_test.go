@@ -1,0 +1,120 @@
+package lockerotel_test
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"path"
+	"slices"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"go.opentelemetry.io/otel/attribute"
+	"go.opentelemetry.io/otel/sdk/metric"
+	"go.opentelemetry.io/otel/sdk/metric/metricdata"
+	"go.opentelemetry.io/otel/sdk/trace"
+	"go.opentelemetry.io/otel/sdk/trace/tracetest"
+
+	"github.com/locker/locker"
+	"github.com/locker/locker/lockerotel"
+	"github.com/locker/locker/membackend"
+)
+
+// loseLock holds a lock through one renewal, refuses a second caller, loses it and compensates.
+func loseLock(ctx context.Context, t *testing.T, opts lockerotel.Options) {
+	t.Helper()
+	observer, err := lockerotel.NewObserver(opts)
+	if err != nil {
+		t.Fatal(err)
+	}
+	synctest.Test(t, func(t *testing.T) {
+		store := membackend.NewStore()
+		client, err := locker.New(store.Locker(), locker.WithObserver(observer), locker.WithNoWait())
+		if err != nil {
+			t.Fatal(err)
+		}
+		defer client.Close()
+		err = client.Do(context.WithoutCancel(ctx), "invoice/42", func(ctx context.Context, l *locker.Lock) error {
+			_, err := client.Acquire(ctx, l.Key())
+			time.Sleep(6 * time.Second)
+			store.Lose(l.Key(), locker.ReasonTaken)
+			return err
+		}, locker.WithCompensation(func(context.Context, *locker.LostError) error { return nil }))
+		if !errors.Is(err, locker.ErrLost) {
+			t.Errorf("Do = %v, want ErrLost", err)
+		}
+	})
+}
+
+func metrics(t *testing.T, metricKey func(string) string) (lines []string) {
+	t.Helper()
+	reader := metric.NewManualReader()
+	provider := metric.NewMeterProvider(metric.WithReader(reader))
+	loseLock(t.Context(), t, lockerotel.Options{MeterProvider: provider, MetricKey: metricKey})
+	var data metricdata.ResourceMetrics
+	if err := reader.Collect(t.Context(), &data); err != nil {
+		t.Fatal(err)
+	}
+	for _, m := range data.ScopeMetrics[0].Metrics {
+		add := func(attrs attribute.Set, value float64) {
+			lines = append(lines, fmt.Sprint(m.Name, " ", attrs.Encoded(attribute.DefaultEncoder()), " ", value))
+		}
+		switch data := m.Data.(type) {
+		case metricdata.Histogram[float64]:
+			for _, point := range data.DataPoints {
+				add(point.Attributes, point.Sum)
+			}
+		case metricdata.Sum[int64]:
+			for _, point := range data.DataPoints {
+				add(point.Attributes, float64(point.Value))
+			}
+		}
+	}
+	slices.Sort(lines)
+	return lines
+}
+
+func TestMetrics(t *testing.T) {
+	want := []string{
+		"locker.acquire.duration locker.backend=memory,locker.outcome=held 0",
+		"locker.acquire.duration locker.backend=memory,locker.outcome=ok 0",
+		"locker.compensate.duration locker.backend=memory,locker.outcome=ok,locker.reason=taken 0",
+		"locker.held locker.backend=memory 0",
+		"locker.hold.duration locker.backend=memory,locker.outcome=lost,locker.reason=taken 6",
+		"locker.renew.duration locker.backend=memory,locker.outcome=ok 0",
+	}
+	if got := metrics(t, nil); !slices.Equal(got, want) {
+		t.Errorf("got %q\nwant %q", got, want)
+	}
+}
+
+func TestMetricKey(t *testing.T) {
+	const want = "locker.held locker.backend=memory,locker.key=invoice 0"
+	if got := metrics(t, path.Dir); !slices.Contains(got, want) {
+		t.Errorf("got %q, want it to contain %q", got, want)
+	}
+}
+
+func TestSpans(t *testing.T) {
+	exporter := tracetest.NewInMemoryExporter()
+	provider := trace.NewTracerProvider(trace.WithSyncer(exporter))
+	ctx, parent := provider.Tracer("test").Start(t.Context(), "request")
+	defer parent.End()
+	loseLock(ctx, t, lockerotel.Options{TracerProvider: provider})
+
+	var got []string
+	for _, span := range exporter.GetSpans() {
+		got = append(got, fmt.Sprintf("%s %v %v", span.Name, span.EndTime.Sub(span.StartTime), span.Status.Code))
+		if !span.Parent.Equal(parent.SpanContext()) {
+			t.Errorf("%s is not a child of the caller's span", span.Name)
+		}
+		if !slices.Contains(span.Attributes, attribute.String("locker.key", "invoice/42")) {
+			t.Errorf("%s has no key: %v", span.Name, span.Attributes)
+		}
+	}
+	want := []string{"locker.acquire 0s Unset", "locker.acquire 0s Unset", "locker.hold 6s Error", "locker.compensate 0s Unset"}
+	if !slices.Equal(got, want) {
+		t.Errorf("got %q\nwant %q", got, want)
+	}
+}

@@ -36,6 +36,8 @@ var importRules = map[string][]string{
 
 	"conformance": {".", "internal/clock", "github.com/anishathalye/porcupine", "github.com/google/uuid", "golang.org/x/sys"},
 
+	"internal/integration": {},
+
 	"internal/clock": {"golang.org/x/sys"},
 
 	"internal/backend": {".", "internal/clock"},

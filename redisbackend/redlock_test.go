@@ -110,7 +110,7 @@ func TestRedlockOfClients(t *testing.T) {
 // New servers may have lost data, so they start in quarantine.
 func TestRedlockQuarantine(t *testing.T) {
 	servertest.Long(t)
-	t.Parallel()
+	// Not parallel: the conformance suites would delay the calls that this test times.
 	const ttl = 3600 * time.Millisecond // and a tenth more is less than the quarantine
 	group := servertest.RedisServers(t, 3)
 	l := openRedlock(t, group.URL+"?quarantine=4s&durable=true")
@@ -301,7 +301,7 @@ func TestRedlockRepairs(t *testing.T) {
 // A hung minority delays no call.
 func TestRedlockHungMinority(t *testing.T) {
 	servertest.Long(t)
-	t.Parallel()
+	// Not parallel: the conformance suites would delay the calls that this test times.
 	group := servertest.RedisServers(t, 5)
 	l := redlock(t, group, "durable=true")
 	other := openRedlock(t, group.URL+"?durable=true")

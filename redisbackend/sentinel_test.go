@@ -191,7 +191,7 @@ func TestSentinelsAskedAgain(t *testing.T) {
 // Reconnecting to the primary does not wait for unreachable Sentinels.
 func TestSentinelsVanish(t *testing.T) {
 	servertest.Long(t)
-	t.Parallel()
+	// Not parallel: the conformance suites would delay the calls that this test times.
 	group := servertest.Sentinel(t, servertest.SentinelOptions{})
 	link := linkTo(group)
 	l := openConfig(t, group.URL, locker.Config{Dial: link.dial})

@@ -38,7 +38,7 @@ test: setup ## run the quick tests, with the race detector, on real servers
 test-all: test-long torture test-containers ## run every test: topologies, compatibility, torture and containers
 
 test-long: setup ## run the quick and the long tests, without torture and containers
-	CI=true go test -race -shuffle=on -p 1 -parallel 4 -timeout 20m ./...
+	CI=true LOCKER_TEST_LONG=1 go test -race -shuffle=on -p 1 -parallel 4 -timeout 20m ./...
 	go -C lockerotel test -race ./...
 	CI=true go -C bench test -short ./...
 
@@ -74,7 +74,7 @@ torture: setup ## torture every backend for TIME=20s, all at the same time, or t
 	go run ./torture $(if $(URL),-url '$(URL)') $(if $(TIME),-time $(TIME)) $(if $(SEED),-seed $(SEED))
 
 model: ## play the rules of Redlock on 20,000 seeds
-	go test ./redisbackend/internal/redlock -count=1 -v -run '^TestRedlockModel' -model 20000
+	LOCKER_TEST_LONG=1 go test ./redisbackend/internal/redlock -count=1 -v -run '^TestRedlockModel' -model 20000
 
 update: ## write the golden files (testdata/, docs/command.md) anew; review the diff
 	go test . -count=1 -run '^(TestAPI|TestModules)$$' -update

@@ -78,10 +78,11 @@ func (r Rows) Run(name string, test func(Rows)) bool {
 	return !r.match.MatchString(name) || r.T.Run(name, func(t *testing.T) { test(Rows{T: t, match: r.match}) })
 }
 
-// Long skips a slow test under -short. "make test-all" runs it.
+// Long skips a slow test unless LOCKER_TEST_LONG is set, as it is by "make test-all". Long tests need
+// more than go test's default timeout, and must not run beside other packages.
 func Long(tb testing.TB) {
 	tb.Helper()
-	if testing.Short() {
-		tb.Skip("long test: run without -short, or use make test-all")
+	if os.Getenv("LOCKER_TEST_LONG") == "" {
+		tb.Skip("long test: set LOCKER_TEST_LONG=1, or use make test-all")
 	}
 }

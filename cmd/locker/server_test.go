@@ -215,9 +215,7 @@ func TestSilentServer(t *testing.T) {
 // TestCheckOnServers: the connections of a PostgreSQL server with its default settings are enough, and Redis knows nothing of
 // check and bench soon after.
 func TestCheckOnServers(t *testing.T) {
-	if testing.Short() {
-		t.Skip("its locks of 500 ms get lost when the machine is busy with other tests: make test-all runs it")
-	}
+	servertest.Long(t)
 	check := func(t *testing.T, url string) {
 		t.Parallel()
 		s := prepare(t, "/unused", "check", "--ttl", "500ms", url)

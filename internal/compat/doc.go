@@ -2,7 +2,7 @@
 // history. The public API must stay compatible, and processes of both versions must be able to
 // share locks and guard values.
 //
-// The tests are skipped under -short. They are also skipped if the history is missing, unless
+// The tests need LOCKER_TEST_LONG=1. They are skipped if the history is missing, unless
 // LOCKER_TEST_REQUIRE names "history". To test one backend:
 //
 //	go test ./internal/compat -run 'TestMixedVersions/^etcd$'

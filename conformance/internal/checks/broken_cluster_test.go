@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/locker/locker"
+	"github.com/locker/locker/internal/servertest"
 	"github.com/locker/locker/membackend"
 )
 
@@ -215,7 +216,7 @@ var brokenClusters = map[string][]groupFault{
 
 // TestBrokenClusters runs each check for clusters on a cluster that is broken, on which it must fail, and on one that is not.
 func TestBrokenClusters(t *testing.T) {
-	longTier(t)
+	servertest.Long(t)
 	t.Parallel()
 	for name, faults := range brokenClusters {
 		for i, fault := range append(faults, groupFault{}) {

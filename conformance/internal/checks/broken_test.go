@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/locker/locker"
+	"github.com/locker/locker/internal/servertest"
 )
 
 // faultyLocker keeps the contract but for one clause. A suite that passes it is broken itself.
@@ -124,15 +125,6 @@ func checksNamed(t *testing.T, names ...string) []check {
 	return found
 }
 
-// longTier skips a slow test under -short. Package servertest imports this one, so its Long cannot
-// be used here.
-func longTier(t *testing.T) {
-	t.Helper()
-	if testing.Short() {
-		t.Skip("long test: run without -short, or use make test-all")
-	}
-}
-
 // TestMain lets more tests run at a time than elsewhere: they spend their time in waiting.
 func TestMain(m *testing.M) {
 	flag.Parse()
@@ -146,7 +138,7 @@ func TestMain(m *testing.M) {
 // TestBrokenLockers runs the checks that are meant for each broken locker. Each of them must fail by what it sees,
 // not by its watchdog, which would tell nobody what is broken.
 func TestBrokenLockers(t *testing.T) {
-	longTier(t)
+	servertest.Long(t)
 	t.Parallel()
 	for _, broken := range brokenLockers {
 		t.Run(strings.ReplaceAll(broken.name, " ", "-"), func(t *testing.T) {
@@ -208,7 +200,7 @@ func TestEachCheckHasFailed(t *testing.T) {
 
 // TestMendedLockers runs the same checks on lockers without a fault: so it is the fault that fails them.
 func TestMendedLockers(t *testing.T) {
-	longTier(t)
+	servertest.Long(t)
 	t.Parallel()
 	for _, mended := range mendedLockers {
 		t.Run(strings.ReplaceAll(mended.name, " ", "-"), func(t *testing.T) {
@@ -225,7 +217,7 @@ func TestMendedLockers(t *testing.T) {
 
 // TestTwoSuitesAtOnce runs two suites on one server: neither sees what the other does, even without prefixes.
 func TestTwoSuitesAtOnce(t *testing.T) {
-	longTier(t)
+	servertest.Long(t)
 	t.Parallel()
 	h := faultyLocker{}.harness(t)
 	checks := checksNamed(t, "exclusive", "keys-are-independent", "belief-windows", "tokens-increase", "fair", "dropped-locker")

@@ -10,6 +10,7 @@ import (
 
 	"github.com/locker/locker"
 	"github.com/locker/locker/conformance/internal/castest"
+	"github.com/locker/locker/internal/servertest"
 )
 
 // plantedBugs lists the bugs of the CAS backend, a check that must catch each, and its report.
@@ -66,7 +67,7 @@ func casHarness(t *testing.T, bug castest.Bug) Harness {
 }
 
 func TestPlantedBugsAreCaught(t *testing.T) {
-	longTier(t)
+	servertest.Long(t)
 	t.Parallel()
 	for _, planted := range plantedBugs {
 		t.Run(string(planted.bug), func(t *testing.T) {
@@ -83,6 +84,6 @@ func TestPlantedBugsAreCaught(t *testing.T) {
 }
 
 func TestSafeCASBackendPasses(t *testing.T) {
-	longTier(t)
+	servertest.Long(t)
 	Run(t, casHarness(t, castest.Safe))
 }

@@ -7,6 +7,7 @@ import (
 	"testing"
 
 	"github.com/locker/locker"
+	"github.com/locker/locker/internal/servertest"
 )
 
 // hidesOutages ignores errors during a wait, and finally reports that the key is held.
@@ -22,7 +23,7 @@ func hidesOutages(f *faulty) {
 }
 
 func TestHiddenOutageIsReported(t *testing.T) {
-	longTier(t)
+	servertest.Long(t)
 	t.Parallel()
 	for want, l := range map[Outcome]faultyLocker{Passed: {}, Skipped: {client: always(hidesOutages)}} {
 		t.Run(want.String(), func(t *testing.T) {

@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/locker/locker"
+	"github.com/locker/locker/internal/servertest"
 )
 
 // editsLeases is a fault that changes every lease that Acquire returns.
@@ -188,7 +189,7 @@ func stalls(n int64, d time.Duration) fault {
 }
 
 func TestSlownessIsNeverASafetyViolation(t *testing.T) {
-	longTier(t)
+	servertest.Long(t)
 	t.Parallel()
 	failures := 0
 	for _, c := range allChecks() {

@@ -108,14 +108,14 @@ func immortalRedis(ctx context.Context, s *servertest.Server) (left []string, er
 	c := redis.NewClient(&redis.Options{Addr: s.Addr})
 	defer c.Close()
 	keys := c.Scan(ctx, 0, "*", 1000).Iterator()
-	for keys.Next(ctx) {
-		ttl, err := c.TTL(ctx, keys.Val()).Result()
+	for key := range keys.Vals(ctx) {
+		ttl, err := c.TTL(ctx, key).Result()
 		if err != nil {
 			return nil, err
 		}
-		state := strings.HasSuffix(keys.Val(), "}")                                       // one for each lock, kept for the retention
-		if ttl > 10*time.Minute && !state || ttl == -1 && keys.Val() != "locker:memory" { // by which a server of a Redlock knows since when it remembers
-			left = append(left, keys.Val())
+		state := strings.HasSuffix(key, "}")                                       // one for each lock, kept for the retention
+		if ttl > 10*time.Minute && !state || ttl == -1 && key != "locker:memory" { // by which a server of a Redlock knows since when it remembers
+			left = append(left, key)
 		}
 	}
 	return left, keys.Err()

@@ -180,8 +180,8 @@ func harness(tb testing.TB, server *servertest.Server, prefix string) conformanc
 	tb.Cleanup(func() {
 		ctx := context.WithoutCancel(tb.Context())
 		keys := admin.Scan(ctx, 0, prefix+"*", 1000).Iterator()
-		for keys.Next(ctx) {
-			_ = admin.Unlink(ctx, keys.Val()) // the scan would tell of a server that is gone
+		for key := range keys.Vals(ctx) {
+			_ = admin.Unlink(ctx, key) // the scan would tell of a server that is gone
 		}
 		if err := keys.Err(); err != nil {
 			tb.Errorf("removing what the suite has left: %v", err)
@@ -220,17 +220,17 @@ func released(token uint64) string {
 // leftovers lists what begins with a prefix, and what of it never expires.
 func leftovers(ctx context.Context, admin *redis.Client, prefix string) (all, immortal []string, err error) {
 	keys := admin.Scan(ctx, 0, prefix+"*", 1000).Iterator()
-	for keys.Next(ctx) {
-		if keys.Val() == prefix+"memory" {
+	for key := range keys.Vals(ctx) {
+		if key == prefix+"memory" {
 			continue // one for each server of a Redlock, for as long as the server is used
 		}
-		ttl, err := admin.TTL(ctx, keys.Val()).Result()
+		ttl, err := admin.TTL(ctx, key).Result()
 		if err != nil {
 			return nil, nil, err
 		}
-		all = append(all, keys.Val())
+		all = append(all, key)
 		if ttl == -1 {
-			immortal = append(immortal, keys.Val())
+			immortal = append(immortal, key)
 		}
 	}
 	return all, immortal, keys.Err()

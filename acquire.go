@@ -179,7 +179,7 @@ func (c *Client) obtain(wait context.Context, l *Lock, req Request) error {
 		after = c.clock.Now()
 		switch {
 		case errors.Is(err, ErrLost):
-			return fmt.Errorf("the server did not confirm it: %v", err) //nolint:errorlint // Acquire never returns ErrLost
+			return unavailable(fmt.Errorf("the server did not confirm it: %v", err)) //nolint:errorlint // Acquire never returns ErrLost
 		case err != nil:
 			return err
 		case after.Parted(before):

@@ -4,7 +4,7 @@ import (
 	"context"
 )
 
-// Context returns a context that is canceled when the lock ends; [context.Cause] then returns the
+// Context returns a context that is canceled with [Lock.Done]; [context.Cause] then returns the
 // error of [Lock.Err]. It has the values of Acquire's context, but not its cancellation or deadline.
 // Like the Lock's, its Err method reads the clock.
 func (l *Lock) Context() context.Context { return &lockContext{Context: l.ctx, lock: l} }

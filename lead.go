@@ -6,7 +6,7 @@ import (
 	"time"
 )
 
-// maxLeadErrors is how many consecutive errors other than outages make Lead give up.
+// maxLeadErrors is how many failed campaigns at the start show that Lead is misconfigured.
 const maxLeadErrors = 3
 
 // Lead elects one leader among all callers with the same key, and runs fn while this caller leads.
@@ -14,12 +14,13 @@ const maxLeadErrors = 3
 // fn's context, waits for fn and the compensation to return, and campaigns again. Within one Client,
 // two terms for a key never overlap, even if fn is slow to stop.
 //
-// Lead retries outages with backoff for as long as they last, and ignores WithWait and WithNoWait.
+// Lead retries failed campaigns with backoff, and ignores WithWait, WithNoWait and WithPermits.
 // It returns:
 //
 //   - fn's result, if fn returns while it still leads. The lock is released.
 //   - An error matching ctx's error when ctx is done, or ErrClosed after Shutdown or Close.
-//   - Any other error, such as bad credentials, that ends three campaigns in a row.
+//   - An error other than an outage, such as a missing permission, that ends its first three
+//     campaigns at once. Later errors are logged and retried.
 func (c *Client) Lead(ctx context.Context, key string, fn func(ctx context.Context, lock *Lock) error, opts ...DoOption) error {
 	s, err := with(c.defaults, opts)
 	if err == nil {
@@ -40,7 +41,7 @@ func (c *Client) Lead(ctx context.Context, key string, fn func(ctx context.Conte
 	defer c.jobs.Done()
 
 	unlimited := *s
-	unlimited.wait, unlimited.noWait = 0, false
+	unlimited.wait, unlimited.noWait, unlimited.permits = 0, false, 0
 	call := within(ctx, c.ctx, 0)
 	defer call.end()
 	err = c.campaign(call, key, fn, &unlimited)
@@ -64,22 +65,26 @@ func (c *Client) campaign(ctx context.Context, key string, fn func(context.Conte
 	}
 	defer c.leaders.pass(key)
 
+	working := false // a campaign has won, or has waited for another leader
 	for retries, failures := 0, 0; ; retries++ {
+		start := time.Now()
 		lock, err := c.acquire(ctx, key, s)
 		switch {
 		case err == nil:
 			if err = lock.run(ctx, fn); !lock.wasLost() || ctx.Err() != nil {
 				return err
 			}
-			failures = 0
+			working = true
 			if time.Since(lock.acquired) > maxRetryDelay {
 				retries = 0
 			}
 		case ctx.Err() != nil:
 			return ctx.Err()
-		case errors.Is(err, ErrUnavailable):
-			failures = 0
-		default:
+		case errors.Is(err, ErrClosed):
+			return err
+		case time.Since(start) > s.ttl:
+			working = true
+		case !working && !errors.Is(err, ErrUnavailable):
 			if failures++; failures == maxLeadErrors {
 				return err
 			}

@@ -64,3 +64,19 @@ func TestLeadReturnsPersistentError(t *testing.T) {
 		equal(t, "campaigns", len(s.seen("acquire")), 3)
 	})
 }
+
+func TestLeadOutlastsLaterErrors(t *testing.T) {
+	bubble(t, func(t *testing.T) {
+		s, c := setup(t, locker.WithPermits(locker.MaxPermits))
+		s.on("acquire", first(delivered, refused, refused, refused, refused))
+		err := c.Lead(t.Context(), "k", func(_ context.Context, l *locker.Lock) error {
+			equal(t, "key despite the permits", l.Key(), "k")
+			if l.Token() == 1 {
+				s.store.Expire("k")
+			}
+			return nil
+		})
+		matches(t, err, nil)
+		equal(t, "campaigns", len(s.seen("acquire")), 6)
+	})
+}

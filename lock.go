@@ -69,14 +69,14 @@ func (l *Lock) grant(lease Lease, before, now clock.Reading) error {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if l.end != nil {
-		return fmt.Errorf("taken away before the grant arrived: %v", l.end) //nolint:errorlint // ErrLost is no answer to an acquire
+		return unavailable(fmt.Errorf("taken away before the grant arrived: %v", l.end)) //nolint:errorlint // ErrLost is no answer to an acquire
 	}
 	l.lease.Token, l.acquired = lease.Token, now.Mono
 	l.accept(lease, before, now)
 	l.granted = clock.Reading{Mono: l.lease.Start, Boot: before.Boot + l.lease.Start.Sub(before.Mono)}
 	if left := l.left(now); left <= 0 {
-		return fmt.Errorf("granted too late: the answer took %v, and of a TTL of %v nothing was left to trust",
-			now.Since(lease.Start, before).Round(time.Millisecond), lease.TTL)
+		return unavailable(fmt.Errorf("granted too late: the answer took %v, and of a TTL of %v nothing was left to trust",
+			now.Since(lease.Start, before).Round(time.Millisecond), lease.TTL))
 	}
 	if err := l.client.keep(l); err != nil {
 		return err
@@ -147,8 +147,8 @@ func (l *Lock) Err() error {
 	return context.Cause(l.ctx) // nil unless Shutdown has interrupted the work
 }
 
-// Done returns a channel that is closed when the lock ends. It takes a timer: after a suspend of the machine it comes up
-// to a third of the TTL after waking, while Err tells at once.
+// Done returns a channel that is closed when the lock ends or [Client.Shutdown] times out. It relies on
+// a timer, so after a suspend it can close up to a third of the TTL late. Err is correct at once.
 func (l *Lock) Done() <-chan struct{} { return l.ctx.Done() }
 
 // check ends the lock if its time is over, and returns how it ended.
@@ -220,8 +220,12 @@ func (l *Lock) Extend(ctx context.Context) error {
 	if err := ctx.Err(); err != nil {
 		return &Error{Op: "extend", Key: l.lease.Key, Err: err}
 	}
-	ctx, cancel := l.Bind(ctx)
+	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
+	l.mu.Lock()
+	stop := context.AfterFunc(l.renewals, cancel)
+	l.mu.Unlock()
+	defer stop()
 	var err error
 	for range 2 { // once more after a suspend
 		l.mu.Lock()

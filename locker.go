@@ -1,7 +1,14 @@
-// Package locker provides distributed locks that tell the work before a lock that expires can be granted to somebody else.
+// Package locker provides distributed locks with automatic renewal and fencing tokens. If renewal
+// fails, your context is canceled before another process can acquire the lock.
 //
-// Import the backend of your URL, open a [Client] with [Open], and run the work with [Client.Do]. Hand [Lock.Token] to whatever the work
-// writes to, so that a late write can be refused. What is guaranteed on which server stands in docs/guarantees.md.
+// Import the backend for your URL, create a [Client] with [Open], and run the work with [Client.Do].
+// Pass [Lock.Token] to whatever the work writes to, so that it can refuse a late write.
+// [Client.Lead], [Client.DoAll] and [WithPermits] provide leader election, locks on several keys and
+// semaphores. [Client.Shutdown] lets running work finish.
+//
+// The [guarantees] page says what each backend promises.
+//
+// [guarantees]: https://github.com/locker/locker/blob/main/docs/guarantees.md
 package locker
 
 import (

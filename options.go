@@ -134,7 +134,8 @@ func WithTTL(ttl time.Duration) Option {
 	})
 }
 
-// WithHeartbeat sets how often a held lock is extended; the default is a third of the TTL.
+// WithHeartbeat sets how often a held lock is extended; the default is a third of the TTL, or of what
+// [WithMargin] leaves of it.
 func WithHeartbeat(every time.Duration) Option {
 	return positive("WithHeartbeat", every, func(s *settings) { s.heartbeat, s.noHeartbeat = every, false })
 }

@@ -34,7 +34,7 @@ func connect(ctx context.Context, rawURL string, s *settings) (Locker, error) {
 	for failures := 0; ; failures++ {
 		l, err := OpenLocker(ctx, rawURL, cfg)
 		switch {
-		case err == nil, ctx.Err() == nil && !errors.Is(err, ErrUnavailable):
+		case err == nil, ctx.Err() == nil && !errors.Is(err, ErrUnavailable) && !errors.Is(err, context.DeadlineExceeded):
 			return l, err
 		case ctx.Err() == nil, last == nil: // an interrupted attempt says less than the one before
 			last = err

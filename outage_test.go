@@ -97,6 +97,14 @@ func TestWaitAfterRecoveryReportsHeld(t *testing.T) {
 	})
 }
 
+func TestExplicitWaitRetriesLateGrant(t *testing.T) {
+	bubble(t, func(t *testing.T) {
+		s, c := setup(t)
+		s.on("acquire", first(travels(0, ttl)))
+		equal(t, "token", acquire(t, c, locker.WithWait(time.Minute)).Token(), 2)
+	})
+}
+
 var errPassword = errors.New("wrong password")
 
 func TestPermanentErrorIsNotRetried(t *testing.T) {

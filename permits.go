@@ -54,7 +54,13 @@ func (c *Client) attemptSlots(ctx, wait context.Context, key string, s *settings
 	if s.noWait {
 		return nil, &HeldError{Key: key}
 	}
-	return c.raceSlots(ctx, wait, key, s)
+	l, err := c.raceSlots(ctx, wait, key, s)
+	if errors.Is(err, context.DeadlineExceeded) && !errors.Is(err, ErrHeld) { // in the local queue
+		if err = c.outage.explain(err); !errors.Is(err, ErrUnavailable) {
+			err = fmt.Errorf("%w: %w", err, &HeldError{Key: key})
+		}
+	}
+	return l, err
 }
 
 // raceSlots waits for every slot and returns the first result. It releases surplus grants.

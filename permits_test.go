@@ -63,3 +63,15 @@ func TestSlotSuffixCountsInKeyLength(t *testing.T) {
 		t.Errorf("got %v, want an error about the slot suffix", err)
 	}
 }
+
+func TestQueuedPermitWaiterReportsHeld(t *testing.T) {
+	bubble(t, func(t *testing.T) {
+		s, c := setup(t, locker.WithPermits(2))
+		for range 2 {
+			acquire(t, s.rival(locker.WithPermits(2)))
+		}
+		ahead := background(func() error { return c.Do(t.Context(), "k", noWork, locker.WithWait(time.Minute)) })
+		matches(t, c.Do(t.Context(), "k", noWork, locker.WithWait(time.Second)), locker.ErrHeld)
+		matches(t, <-ahead, locker.ErrHeld)
+	})
+}

@@ -31,5 +31,5 @@ func (c *Client) Ping(ctx context.Context) error {
 	if errors.Is(err, context.DeadlineExceeded) {
 		err = unavailable(err)
 	}
-	return &Error{Op: "ping", Backend: c.backend(), Err: err}
+	return &Error{Op: "ping", Backend: c.backend(), Err: markOutage(err)}
 }

@@ -64,6 +64,8 @@ func TestShutdownTimeoutKeepsTheLock(t *testing.T) {
 				equal(t, "canceled at", s.now(), time.Second)
 				matches(t, context.Cause(ctx), locker.ErrClosed)
 				matches(t, l.Err(), locker.ErrClosed)
+				s.on("extend", first(travels(time.Millisecond, 0)))
+				matches(t, l.Extend(t.Context()), nil)
 				s.at(3 * ttl)
 				return nil
 			})

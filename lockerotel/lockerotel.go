@@ -120,7 +120,9 @@ func (o *observer) recordSpan(ctx context.Context, name string, e locker.Event, 
 		attribute.String("locker.key", e.Key),
 		attribute.Int64("locker.token", int64(e.Token)),
 	)
-	if e.Err != nil && !errors.Is(e.Err, locker.ErrHeld) { // contention is not a failure
+	switch outcome(e.Err) {
+	case "ok", "held", "closed", "canceled": // contention and shutdown are not failures
+	default:
 		span.SetStatus(codes.Error, e.Err.Error())
 	}
 	span.End(trace.WithTimestamp(end))

@@ -58,6 +58,7 @@ func run(url, listen string, ttl time.Duration) error {
 	select {
 	case err = <-failed:
 	case <-signaled.Done():
+		stop() // a second signal ends the process at once
 	}
 
 	// Shutdown ends the term, waits for lead to return, and then hands the lock on.

@@ -121,6 +121,7 @@ func (l *Lock) renew(ctx context.Context, beat bool) error {
 func (l *Lock) renewed(fresh Lease, err error, over bool, before, after clock.Reading) (_ error, failed bool) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
+	l.stray = l.stray || err != nil
 	if l.tries--; l.tries == 0 && l.idle != nil {
 		close(l.idle)
 		l.idle = nil

@@ -42,6 +42,7 @@ type Lock struct {
 	idle     chan struct{} // made when somebody waits for tries to be zero, closed then
 	failures int           // answered with an error since the last success
 	failing  bool          // a renewal has failed or is not answered in time
+	stray    bool          // a renewal got no reply, and may still reach the server
 	warned   bool          // in this lapse
 
 	cleanAt  time.Time // when an ended lock is still to be released at the server

@@ -11,7 +11,8 @@ import (
 // without waiting, and a loss that is discovered later is only logged. A lost lock is not kept.
 //
 // If d outlasts the lease, Release asks the server to extend the lease to the end of d. If the backend
-// cannot do that, the Client keeps renewing the lock, and [Client.Shutdown] waits for the renewals.
+// cannot do that, or a renewal has failed, the Client keeps renewing the lock, and
+// [Client.Shutdown] waits for the renewals.
 //
 // After Close or the end of the process, the server keeps the lock until its last lease expires, so
 // choose a TTL that is not much longer than d. Backends with [EarlyFreeDisconnect] free the lock when
@@ -29,7 +30,8 @@ func (l *Lock) keepFor(ctx context.Context, minHold time.Duration) bool {
 		return false
 	}
 	until := now.Mono.Add(rest)
-	if l.expiry().Before(until) && !l.client.freesOnDisconnect() {
+	// A stray renewal could arrive after a long lease was granted, and shorten it to one TTL.
+	if l.expiry().Before(until) && !l.stray && !l.client.freesOnDisconnect() {
 		_ = l.prolong(ctx, min(max(rest, MinTTL), MaxTTL)) // if the backend refuses, renew instead
 	}
 	l.mu.Lock()

@@ -1,6 +1,7 @@
 package locker_test
 
 import (
+	"context"
 	"errors"
 	"testing"
 	"time"
@@ -40,4 +41,19 @@ func TestMinHoldBeyondTheTTL(t *testing.T) {
 			})
 		})
 	}
+}
+
+func TestLateRenewalDoesNotShortenMinHold(t *testing.T) {
+	bubble(t, func(t *testing.T) {
+		s, c := setup(t)
+		s.on("extend", first(func(ctx context.Context, send func() (locker.Lease, error)) (locker.Lease, error) {
+			time.AfterFunc(time.Second, func() { _, _ = send() })
+			return hung(ctx, nil)
+		}))
+		l := acquire(t, c, locker.WithMinHold(4*ttl))
+		s.at(ttl/3 + time.Millisecond)
+		matches(t, l.Release(t.Context()), nil)
+		acquire(t, s.rival())
+		equal(t, "next grant", s.now(), 4*ttl)
+	})
 }

@@ -99,9 +99,16 @@ func nodeAddr(host, port, origin string) string {
 	return net.JoinHostPort(host, port)
 }
 
-// sameCluster reports whether two layouts share a node ID. A cluster has no ID of its own.
+// sameCluster reports whether a majority of the smaller layout's node IDs are in the other. A cluster
+// has no ID of its own, and a removed node keeps its ID when it joins another one.
 func (l *layout) sameCluster(other *layout) bool {
-	return slices.ContainsFunc(l.ids, func(id string) bool { return slices.Contains(other.ids, id) })
+	shared := 0
+	for _, id := range l.ids {
+		if slices.Contains(other.ids, id) {
+			shared++
+		}
+	}
+	return 2*shared > min(len(l.ids), len(other.ids))
 }
 
 func (l *layout) succeeds(known *layout) bool { return l.sameCluster(known) && l.epoch >= known.epoch }

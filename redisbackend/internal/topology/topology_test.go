@@ -87,3 +87,20 @@ func TestLowerEpochNeedsAllSentinels(t *testing.T) {
 		s.Close()
 	}
 }
+
+func TestSameCluster(t *testing.T) {
+	known := &layout{ids: []string{"a", "b", "c"}}
+	for name, test := range map[string]struct {
+		ids  []string
+		want bool
+	}{
+		"a node was replaced":             {[]string{"a", "b", "x"}, true},
+		"the cluster grew":                {[]string{"a", "b", "c", "w", "x", "y", "z"}, true},
+		"the cluster shrank":              {[]string{"a"}, true},
+		"a node moved to another cluster": {[]string{"c", "x", "y"}, false},
+	} {
+		if got := known.sameCluster(&layout{ids: test.ids}); got != test.want {
+			t.Errorf("%s: sameCluster = %v, want %v", name, got, test.want)
+		}
+	}
+}

@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/redis/go-redis/v9"
+	"github.com/redis/go-redis/v9/maintnotifications"
 
 	"github.com/locker/locker"
 	"github.com/locker/locker/conformance"
@@ -21,7 +22,10 @@ import (
 // do runs a command over the server's Unix socket.
 func do(t *testing.T, server *servertest.Server, args ...any) string {
 	t.Helper()
-	client := redis.NewClient(&redis.Options{Network: "unix", Addr: server.Socket, Protocol: 2})
+	client := redis.NewClient(&redis.Options{
+		Network: "unix", Addr: server.Socket, Protocol: 2,
+		MaintNotificationsConfig: &maintnotifications.Config{Mode: maintnotifications.ModeDisabled}, // no DNS lookup
+	})
 	defer client.Close()
 	reply, err := client.Do(t.Context(), args...).Result()
 	if err != nil {

@@ -200,7 +200,7 @@ func retrying(t *testing.T, server *servertest.Server) (b *redisbackend.Backend,
 
 // The first copy lands after the release.
 func TestLateCopyByAClientThatRetries(t *testing.T) {
-	t.Parallel()
+	// Not parallel: the conformance suites would delay the calls that this test times.
 	b, link := retrying(t, start(t))
 	req := try("k")
 	release(t, b, acquire(t, b, req))
@@ -213,7 +213,7 @@ func TestLateCopyByAClientThatRetries(t *testing.T) {
 
 // The retry is refused, and the caller must learn that the first copy may still arrive.
 func TestRefusedCopyByAClientThatRetries(t *testing.T) {
-	t.Parallel()
+	// Not parallel: the conformance suites would delay the calls that this test times.
 	server := start(t)
 	b, _ := retrying(t, server)
 	acquire(t, open(t, server.URL), request("k"))

@@ -200,7 +200,7 @@ func TestExpiredLeaseIsLost(t *testing.T) {
 }
 
 func TestBreakTellsTheHolder(t *testing.T) {
-	t.Parallel()
+	// Not parallel: the conformance suites would delay the calls that this test times.
 	server := start(t)
 	l, operator := open(t, server.URL), open(t, server.URL)
 	told := make(chan locker.Reason, 2)

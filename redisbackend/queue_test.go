@@ -36,7 +36,7 @@ func deadWaiter(t *testing.T, server *servertest.Server) {
 }
 
 func TestWaitersAreServedInOrder(t *testing.T) {
-	t.Parallel()
+	// Not parallel: the conformance suites would delay the calls that this test times.
 	server := start(t)
 	holder := open(t, server.URL)
 	held := acquire(t, holder, request("k"))
@@ -184,7 +184,7 @@ func TestInspectCountsTheLiving(t *testing.T) {
 const woken = 700 * time.Millisecond
 
 func TestWithdrawalWakesTheNext(t *testing.T) {
-	t.Parallel()
+	// Not parallel: the conformance suites would delay the calls that this test times.
 	server := start(t)
 	holder, first, second := open(t, server.URL), open(t, server.URL), open(t, server.URL)
 	held := acquire(t, holder, request("k"))
@@ -225,7 +225,7 @@ func TestWithdrawalByAnother(t *testing.T) {
 
 // The first waiter leaves while the lock is held, so the release wakes the second.
 func TestWithdrawalOfTheFirst(t *testing.T) {
-	t.Parallel()
+	// Not parallel: the conformance suites would delay the calls that this test times.
 	server := start(t)
 	holder, first, second := open(t, server.URL), open(t, server.URL), open(t, server.URL)
 	held := acquire(t, holder, request("k"))
@@ -246,7 +246,7 @@ func TestWithdrawalOfTheFirst(t *testing.T) {
 }
 
 func TestExpiryNeedsNoMessage(t *testing.T) {
-	t.Parallel()
+	// Not parallel: the conformance suites would delay the calls that this test times.
 	server := start(t)
 	holder, waiter := open(t, server.URL), open(t, server.URL)
 	req := request("k")
@@ -291,7 +291,7 @@ func TestLostWakeUp(t *testing.T) {
 // A waiter that misses its wake-ups may be overtaken, but does not starve.
 func TestLostWakeUpsAmongNewcomers(t *testing.T) {
 	servertest.Long(t)
-	t.Parallel()
+	// Not parallel: the conformance suites would delay the calls that this test times.
 	server := start(t)
 	holder, waiter := open(t, server.URL), deaf(t, server)
 	held := acquire(t, holder, request("k"))
@@ -341,7 +341,7 @@ func TestDeadWaiters(t *testing.T) {
 
 // Each waiter gives up before it could find out that the first is dead. Together they get past it.
 func TestImpatientWaitersPassADeadOne(t *testing.T) {
-	t.Parallel()
+	// Not parallel: the conformance suites would delay the calls that this test times.
 	server := start(t)
 	holder := open(t, server.URL)
 	held := acquire(t, holder, request("k"))

@@ -21,7 +21,7 @@ const (
 // batcher groups concurrent calls, so that thousands of renewals take a few round trips.
 //
 // A batch that hangs must not block later calls, so they go out on other connections. Beyond the
-// eager batches, the delay before the next one doubles, which leaves connections to try when the
+// eager batches, the delay before the next one grows, which leaves connections to try when the
 // network recovers.
 type batcher struct {
 	gate         *backend.Gate

@@ -62,10 +62,12 @@ var hints = []struct{ fragment, advice string }{
 	{"failed to write", closedByServer},
 	{"write: broken pipe", closedByServer},
 	{"write: connection reset", closedByServer},
+	{"error reading from server", closedByServer},
+	{"transport is closing", closedByServer},
 }
 
-const closedByServer = "the server closed the connection; if this persists, it may require " +
-	"etcds:// or a client certificate (URL parameters cert and key)"
+const closedByServer = "the server closed the connection; if this persists, check hosts and ports, " +
+	"and whether it requires etcds:// or a client certificate (URL parameters cert and key)"
 
 // Explain adds advice to a non-nil error, if there is any.
 func Explain(err error) error {

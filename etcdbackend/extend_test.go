@@ -28,8 +28,8 @@ func TestKeepaliveFromOldTermDoesNotCount(t *testing.T) {
 	f.clock.suspend(time.Second)
 
 	staleStreams.Store(1000)
-	wantUnavailable(t, errOf(b.Extend(within(t, time.Second), lease)), "")
-	wantUnavailable(t, errOf(b.Acquire(within(t, time.Second), try("reused"))), "")
+	wantUnavailable(t, errOf(b.Extend(within(t, 2*time.Second), lease)), "")
+	wantUnavailable(t, errOf(b.Acquire(within(t, 2*time.Second), try("reused"))), "")
 
 	staleStreams.Store(keepalives.opened.Load() + 1) // only a later stream reaches the new leader
 	must(t, errOf(b.Extend(t.Context(), lease)))

@@ -41,14 +41,12 @@ func TestPostgresConformance(t *testing.T) {
 
 func TestConformanceWithoutDDL(t *testing.T) {
 	servertest.Long(t)
-	t.Parallel()
 	conformance.Run(t, pgtest.Harness(t, start(t), "&ddl=false"))
 }
 
 // The server is not restarted here, because the pooler decides when to reconnect to it.
 func TestConformanceBehindPooler(t *testing.T) {
 	servertest.Long(t)
-	t.Parallel()
 	server := start(t)
 	pooler := servertest.PgBouncer(t, server, "session", "default_pool_size = 400", "max_client_conn = 1000")
 	h := pgtest.HarnessAt(t, server, pooler.URL, "")

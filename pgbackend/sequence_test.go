@@ -189,7 +189,7 @@ func TestSequenceIsDroppedDuringAWait(t *testing.T) {
 // While a migration locks the sequence, new requests fail and held locks are renewed.
 func TestLockedSequence(t *testing.T) {
 	servertest.Long(t)
-	t.Parallel()
+	// Not parallel: on a starved machine, the requests below pile up ahead of the heartbeat.
 	server := start(t)
 	b := open(t, server.URL)
 	client, err := locker.New(b, locker.WithTTL(time.Second))

@@ -35,7 +35,7 @@ func exampleAddr() string { return sharedServer.Addr }
 func TestEtcdConformance(t *testing.T) {
 	t.Parallel()
 	h := etcdtest.Harness(t, servertest.Etcd(t, servertest.EtcdOptions{}))
-	h.AtOnce = 16 // most checks only wait for a 2 s TTL
+	h.AtOnce = 10 // more can delay replies past the 2 s TTL on two cores
 	conformance.Run(t, h)
 }
 

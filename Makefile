@@ -32,10 +32,8 @@ setup: bin/etcd ## install what the tests need (Debian, Ubuntu; elsewhere it say
 	$$sudo apt-get install -q -y --no-install-recommends $$missing
 
 # CI=true gives the conformance suite the wider time limits that the race detector needs.
-# The tests of the command run alone: they compile programs and start hundreds of processes.
 test: setup ## run the quick tests, with the race detector, on real servers
-	CI=true go test -short -race -shuffle=on -p 2 -parallel 4 $$(go list ./... | grep -v /cmd/)
-	CI=true go test -short -race -shuffle=on -parallel 4 ./cmd/...
+	CI=true go test -short -race -shuffle=on -p 1 -parallel 4 ./...
 
 test-all: test-long torture test-containers ## run every test: topologies, compatibility, torture and containers
 

@@ -19,7 +19,9 @@ const self = "github.com/locker/locker"
 // library and the same tree: packages of this module by path, and other modules by name. An entry
 // that ends in a slash allows a whole tree. The nearest enclosing rule applies.
 var importRules = map[string][]string{
-	".": {"internal/clock", "github.com/google/uuid"},
+	".": {"internal/clock", "internal/lockurl", "github.com/google/uuid"},
+
+	"internal/lockurl": {},
 
 	"membackend": {".", "internal/clock", "internal/backend/"},
 
@@ -54,7 +56,8 @@ var importRules = map[string][]string{
 
 	"cmd": {
 		".", "internal/clock", "conformance", "membackend", "filebackend", "redisbackend", "etcdbackend", "pgbackend",
-		"golang.org/x/sys",
+		"sqlbackend/", "internal/backend/", "internal/lockurl", "golang.org/x/sys", "github.com/urfave/cli/v3",
+		"github.com/redis/go-redis/v9", "google.golang.org/grpc",
 	},
 
 	"torture": {

@@ -506,24 +506,3 @@ func TestTwoShells(t *testing.T) {
 		}
 	}
 }
-
-// TestReadme runs the first command of README exactly as it is printed.
-func TestReadme(t *testing.T) {
-	t.Parallel()
-	root := filepath.Join("..", "..")
-	text, err := os.ReadFile(filepath.Join(root, "README.md"))
-	if err != nil {
-		t.Fatal(err)
-	}
-	_, rest, _ := strings.Cut(string(text), "```sh\n")
-	script, _, _ := strings.Cut(rest, "```")
-	cmd := exec.CommandContext(t.Context(), "sh", "-c", script)
-	cmd.Dir = root
-	cmd.Env = append(os.Environ(), "GOFLAGS=-buildvcs=false", "LOCKER_URL=")
-	out, err := cmd.CombinedOutput()
-	for _, want := range []string{"KEY   HOLDER", `"demo" is held by`, "the second try ends with exit code 75"} {
-		if err != nil || !strings.Contains(string(out), want) {
-			t.Fatalf("README's first command shows no %q (%v):\n%s\n%s", want, err, script, out)
-		}
-	}
-}

@@ -14,7 +14,7 @@ import (
 	"github.com/locker/locker/membackend"
 )
 
-// The scheme of these tests opens what the URL's path says, and remembers what it was given.
+// testScheme's opener records its Config in opened. The URL's path selects a failure.
 const testScheme = "open-test.1+x"
 
 var opened locker.Config
@@ -48,8 +48,8 @@ func TestRegisterPanics(t *testing.T) {
 		{"rédis", open, "lower-case"},
 		{"redis_x", open, "lower-case"},
 		{"nil-function", nil, `Register("nil-function"): the function is nil`},
-		{testScheme, open, "the scheme is registered already"},
-		{"mem", open, "the scheme is registered already"},
+		{testScheme, open, "the scheme is already registered"},
+		{"mem", open, "the scheme is already registered"},
 	} {
 		func() {
 			defer func() {
@@ -70,37 +70,17 @@ func TestRegisterPanics(t *testing.T) {
 
 func TestOpenErrors(t *testing.T) {
 	for raw, want := range map[string]string{
-		"":                                   "the URL is empty: name a server",
-		"localhost":                          "the URL has no scheme: write scheme://host",
+		"":                                   "the URL is empty",
 		"://host":                            "the URL has no scheme",
-		"//host":                             "the URL has no scheme",
-		"1://host":                           "the URL has no scheme",
-		"127.0.0.1:6379":                     "the URL has no scheme",
-		"nosuch://host":                      `unknown scheme "nosuch": registered are `,
-		"NoSuch://host":                      "(forgotten import?)",
-		"nosuch:opaque":                      `unknown scheme "nosuch"`,
-		testScheme + "://host:port":          "the " + testScheme + " URL cannot be parsed",
-		testScheme + "://h1,,h2":             "cannot be parsed",
-		testScheme + "://h1,":                "cannot be parsed",
-		testScheme + "://::1:6379":           "cannot be parsed",
-		testScheme + "://[::1:6379":          "cannot be parsed",
-		testScheme + "://h1:1,h2:x":          "cannot be parsed",
-		testScheme + "://ho st":              "cannot be parsed",
-		testScheme + "://host?a=%zz":         "cannot be parsed",
-		testScheme + "://host?a;b":           "cannot be parsed",
-		testScheme + "://host/%zz":           "cannot be parsed",
-		testScheme + "://u:p%zz@host":        "cannot be parsed",
-		testScheme + "://host/\x7f":          "cannot be parsed",
-		testScheme + "://u:p/w@host":         "write / as %2F and @ as %40",
-		testScheme + "://u:p?w@host":         "write / as %2F and @ as %40",
-		testScheme + "://host?password=a@":   "write / as %2F and @ as %40",
-		testScheme + ":u:p@host":             "cannot be parsed",
+		"NoSuch://host":                      `unknown scheme "nosuch"`,
+		testScheme + "://host:port":          "invalid host or port",
+		testScheme + ":u:p@host":             "missing //",
 		testScheme + "://host/fails":         "locker: open-test.1+x: open: connection refused",
 		testScheme + "://host/fails-wrapped": "locker: test: open: connection refused",
 		testScheme + "://host/nil":           "locker: open-test.1+x: open: ",
 		"mem://":                             "mem://NAME",
 		"mem://name?password=a&s3cret":       "parameter without a value",
-		"mem://name?ttl=3":                   `a parameter is unknown`,
+		"mem://name?ttl=3":                   `unsupported URL parameter "ttl"`,
 	} {
 		c, err := locker.Open(t.Context(), raw)
 		if c != nil || err == nil || !strings.Contains(err.Error(), want) || !strings.HasPrefix(err.Error(), "locker: ") {
@@ -151,7 +131,19 @@ func TestParsedURLs(t *testing.T) {
 	}
 }
 
-func TestOpenLockerHandsOnTheConfig(t *testing.T) {
+func TestOpenLogsURLWarnings(t *testing.T) {
+	var log strings.Builder
+	c, err := locker.Open(t.Context(), "mem://name#s3cret", locker.WithLogger(slog.New(slog.NewTextHandler(&log, nil))))
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer c.Close()
+	if got := log.String(); !strings.Contains(got, "%23") || strings.Contains(got, "s3cret") {
+		t.Errorf("logged %q, want a warning about # without the text after it", got)
+	}
+}
+
+func TestOpenLockerPassesTheConfig(t *testing.T) {
 	dialed := false
 	logger := slog.New(slog.DiscardHandler)
 	l, err := locker.OpenLocker(t.Context(), testScheme+"://h", locker.Config{
@@ -169,7 +161,7 @@ func TestOpenLockerHandsOnTheConfig(t *testing.T) {
 	equal(t, "URL", opened.URL.Host, "h")
 	equal(t, "Logger", opened.Logger, logger)
 	if _, err := opened.Dial(t.Context(), "tcp", "h:1"); !dialed || !errors.Is(err, errRefused) {
-		t.Error("Dial was not handed on")
+		t.Error("Dial was not passed to the backend")
 	}
 }
 
@@ -206,8 +198,8 @@ func TestCloseLeavesALockerThatWasHandedIn(t *testing.T) {
 	}
 }
 
-// FuzzOpenSecrets looks for passwords in errors: in the user info and in parameters, percent-encoded, half so, or not at all.
-// Two halves of each secret are words of their own, so that a part of it is found too.
+// FuzzOpenSecrets checks that errors contain no password, whether or not it is escaped. A marker at
+// each end of the password detects partial leaks.
 func FuzzOpenSecrets(f *testing.F) {
 	for _, password := range []string{
 		"", "simple", "p@ss", "p/ss", "p?ss", "p#ss", "p:ss", "p%ss", "p%zz", "p%40ss", "p[ss]", "p ss", "p\nss", "p\x00", "p,ss", `p"ss\`, "пароль", "\xff\xfe",

@@ -338,7 +338,7 @@ func TestURL(t *testing.T) {
 		"mem://":                  "mem://NAME",
 		"mem://name/path":         "mem://NAME",
 		"mem://user:secret@name":  "mem://NAME",
-		"mem://name?token=secret": `a parameter is unknown`,
+		"mem://name?token=secret": `unsupported URL parameter "token"`,
 	} {
 		_, err := locker.OpenLocker(ctx, rawURL, locker.Config{})
 		if err == nil || !strings.Contains(err.Error(), complaint) || strings.Contains(err.Error(), "secret") {

@@ -6,19 +6,20 @@ import (
 	"sync"
 
 	"github.com/locker/locker"
+	"github.com/locker/locker/internal/backend/urlparam"
 )
 
 func init() { locker.Register("mem", open) }
 
 var stores sync.Map // of *Store by name
 
-// open makes a client of the store mem://NAME, of which there is one in the process.
+// open returns a Locker on the process-wide store that mem://NAME names.
 func open(_ context.Context, cfg locker.Config) (locker.Locker, error) {
-	if cfg.URL.RawQuery != "" {
-		return nil, errors.New("a parameter is unknown: mem:// has none")
+	if err := (urlparam.Set{}).Parse(cfg.URL.Query()); err != nil {
+		return nil, err
 	}
 	if cfg.URL.Host == "" || cfg.URL.User != nil || cfg.URL.Path != "" {
-		return nil, errors.New("the URL must be mem://NAME, with nothing but a name")
+		return nil, errors.New("the URL must be mem://NAME, without a user or a path")
 	}
 	store, _ := stores.LoadOrStore(cfg.URL.Host, NewStore())
 	return store.(*Store).Locker(), nil

@@ -55,12 +55,13 @@ func parseURL(u *url.URL) (*pgx.ConnConfig, Options, error) {
 	var opts Options
 	ddl := true
 	rest, err := urlparam.Set{
-		"prefix":    urlparam.String(&opts.Prefix),
-		"sequence":  urlparam.String(&opts.Sequence),
-		"ddl":       urlparam.Bool(&ddl),
-		"waiters":   urlparam.Int(&opts.Waiters, 1),
-		"max_conns": urlparam.Int(&opts.MaxConns, 3),
-		"max_locks": urlparam.Int(&opts.MaxLocks, 1),
+		"prefix":     urlparam.String(&opts.Prefix),
+		"sequence":   urlparam.String(&opts.Sequence),
+		"ddl":        urlparam.Bool(&ddl),
+		"waiters":    urlparam.Int(&opts.Waiters, 1),
+		"max_conns":  urlparam.Int(&opts.MaxConns, 3),
+		"max_locks":  urlparam.Int(&opts.MaxLocks, 1),
+		"gssencmode": checkGSSEncMode,
 	}.Take(u.Query())
 	if err != nil {
 		return nil, opts, err
@@ -84,19 +85,24 @@ func parseURL(u *url.URL) (*pgx.ConnConfig, Options, error) {
 	return config.ConnConfig, opts, nil
 }
 
+// checkGSSEncMode accepts the modes that allow a connection without GSSAPI encryption, which pgx lacks.
+func checkGSSEncMode(mode string) error {
+	if mode != "disable" && mode != "prefer" {
+		return errors.New("must be disable or prefer")
+	}
+	return nil
+}
+
 // connString rebuilds the URL for pgx, with the given parameters.
 func connString(u *url.URL, params url.Values) (string, error) {
 	database := strings.Trim(u.Path, "/")
-	if u.Opaque != "" {
-		return "", errors.New(`missing // after "postgres:"`)
-	}
 	if _, tail, _ := strings.Cut(database, "&"); strings.Contains(tail, "=") {
 		return "", errors.New("the database name contains a parameter: start the parameters with ?")
 	}
 	if _, err := strconv.Atoi(params.Get("connect_timeout")); err != nil && params.Has("connect_timeout") {
 		return "", errors.New("URL parameter connect_timeout must be a whole number of seconds, such as 5")
 	}
-	if strings.Contains(u.Host, ",") && params.Get("target_session_attrs") == "" {
+	if strings.Contains(u.Host+params.Get("host"), ",") && params.Get("target_session_attrs") == "" {
 		params.Set("target_session_attrs", "read-write")
 	}
 	host := u.Host

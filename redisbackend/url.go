@@ -132,8 +132,6 @@ func (t *target) parsePath(u *url.URL) error {
 	switch {
 	case t.kind == kindUnix:
 		return nil
-	case strings.HasSuffix(u.Host, ":") && strings.HasPrefix(u.Path, "//"), strings.Contains(u.Path, "://"):
-		return fmt.Errorf("the URL contains a second scheme: write %s:// only once", u.Scheme)
 	case t.kind == kindSentinel && t.primary == "":
 		return fmt.Errorf("the URL does not name the primary: write %s://%s", u.Scheme, form)
 	case db != "" && u.Query().Has("db"):
@@ -158,7 +156,7 @@ func (t *target) parseHosts(u *url.URL) error {
 	list := strings.Join(hosts, ",")
 	switch {
 	case strings.ContainsAny(list, "=@"): // not quoted: it may be a password
-		return fmt.Errorf("the URL has a setting among its hosts: write %s://:PASSWORD@host?name=value", u.Scheme)
+		return errors.New("URL parameter addr must be host:port")
 	case t.kind == kindSingle && len(hosts) > 1:
 		return errors.New("the URL names several hosts: write redis+cluster://, redis+sentinel:// or redlock://")
 	case t.kind == kindSingle:

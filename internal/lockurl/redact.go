@@ -38,10 +38,24 @@ func Redact(text string) string {
 	if !strings.ContainsAny(text, "@=") {
 		return text
 	}
+	// Every pattern sees the original text, because a password can itself look like a URL or a DSN.
+	hidden := make([]bool, len(text))
 	for _, secret := range secrets {
-		text = secret.ReplaceAllString(text, "${1}"+mask+"${2}")
+		for _, m := range secret.FindAllStringSubmatchIndex(text, -1) {
+			for i := m[3]; i < m[4]; i++ {
+				hidden[i] = true
+			}
+		}
 	}
-	return text
+	var out strings.Builder
+	for i := range len(text) {
+		if !hidden[i] {
+			out.WriteByte(text[i])
+		} else if i == 0 || !hidden[i-1] {
+			out.WriteString(mask)
+		}
+	}
+	return out.String()
 }
 
 var (
@@ -54,7 +68,7 @@ var (
 // LooksLikeURL reports whether word is probably a URL of any scheme or a DSN, rather than a key or
 // a command. It is false for keys such as "redis:backup" and "user=42".
 func LooksLikeURL(word string) bool {
-	word = strings.Trim(word, " \t\r\n\"'")
+	word = strings.Trim(trim(word), `"'`)
 	return urlStart.MatchString(word) || mysqlDSN.MatchString(word) ||
 		keywordDSN.MatchString(word) && secondPair.MatchString(word)
 }

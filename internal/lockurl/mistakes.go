@@ -1,0 +1,92 @@
+package lockurl
+
+import (
+	"errors"
+	"fmt"
+	"net/url"
+	"regexp"
+	"strings"
+)
+
+// The checks in this file apply only to this module's backends. They catch URLs that have valid
+// syntax but would name the wrong lock, or put a password where a server's error repeats it.
+
+var (
+	errMySQLDSN = errors.New("go-sql-driver DSNs are not supported: write a mysql:// URL, " +
+		"with host:3306 in place of tcp(host:3306)")
+
+	mysqlHost    = regexp.MustCompile(`(?:^//|@)` + mysqlAddress + `[^@]*$`)
+	secondScheme = regexp.MustCompile(`(?:^//|[@,;\s])[A-Za-z][\w+]*://`)
+	hostSetting  = regexp.MustCompile(`^[^/]*=`)
+	passwordPair = regexp.MustCompile(`(?i)(?:password|pwd)=`)
+	hostInPath   = regexp.MustCompile(`^/[^/]+:\d+(?:/|$)`)
+	localhost    = regexp.MustCompile(`^(?:localhost|127\.0\.0\.1)(?::(\d+))?/?$`)
+)
+
+// checkMisplaced refuses parts in the wrong place. It reads the text after the scheme before
+// unescaping, so that any name can still be written with escapes.
+func checkMisplaced(scheme, rest string) error {
+	afterUser := strings.TrimPrefix(rest[strings.LastIndex(rest, "@")+1:], "//")
+	location, query, _ := strings.Cut(afterUser, "?")
+	switch {
+	case mysqlHost.MatchString(rest):
+		return errMySQLDSN
+	case secondScheme.MatchString(rest):
+		return fmt.Errorf("the URL contains a second scheme, such as http://: remove it and write %s://h1,h2", scheme)
+	case strings.Contains(strings.TrimSuffix(rest, afterUser), "?"):
+		return nil // parseSyntax reports the stray "@"
+	case hostSetting.MatchString(location):
+		return errors.New("the URL has a parameter among its hosts: start the parameters with ?")
+	case passwordPair.MatchString(location):
+		return errors.New("the URL has a parameter in its path: start the parameters with ?")
+	}
+	for param := range strings.SplitSeq(query, "&") {
+		name, value, _ := strings.Cut(param, "=")
+		if passwordPair.MatchString(value) && !strings.Contains(name, "password") {
+			return errors.New("the URL has a password inside another parameter: separate them with &")
+		}
+	}
+	return nil
+}
+
+func missingSlashes(scheme string) error {
+	return fmt.Errorf(`the URL is missing // after "%s:"`, scheme)
+}
+
+// checkSlashes refuses "scheme:host" and "scheme:/host:port", whose host a backend would ignore.
+// If that host is the default anyway, it is removed from u instead.
+func (b backend) checkSlashes(u *url.URL) error {
+	address := u.Opaque
+	if b.pkg == "redisbackend" {
+		address = strings.TrimSuffix(address, "/0")
+	}
+	if m := localhost.FindStringSubmatch(address); m != nil && (m[1] == "" || m[1] == b.port) {
+		u.Opaque = ""
+	}
+	if u.Opaque != "" || u.OmitHost && hostInPath.MatchString(u.EscapedPath()) {
+		return missingSlashes(u.Scheme)
+	}
+	return nil
+}
+
+// warnings lists what is probably a mistake in u, but may be intended.
+func (b backend) warnings(u *url.URL) (list []string) {
+	if b.port != "" && !namesServer(u) {
+		list = append(list, `the URL has no host after "`+u.Scheme+`://", so the default server is used`)
+	}
+	if u.Fragment != "" {
+		list = append(list, "ignored the end of the URL from #: write # in a value as %23")
+	}
+	if strings.ContainsAny(u.Path, `"$`) || strings.HasSuffix(u.Path, "'") ||
+		b.network && (strings.ContainsAny(u.Path, ",;&") || strings.Contains(u.Path, "://")) {
+		list = append(list, "the URL's path contains a quote, a separator or a $, which is used as part of the name")
+	}
+	return list
+}
+
+func namesServer(u *url.URL) bool {
+	query := u.Query()
+	// postgres:///db is libpq's usual way to name the local server.
+	localPostgres := strings.HasPrefix(u.Scheme, "postgres") && u.Path != "" && !u.OmitHost
+	return u.Hostname() != "" || localPostgres || query.Has("host") || query.Has("service") || query.Has("socket")
+}

@@ -1,0 +1,183 @@
+package lockurl_test
+
+import (
+	"fmt"
+	"net/url"
+	"slices"
+	"strings"
+	"testing"
+
+	"github.com/locker/locker/internal/lockurl"
+)
+
+var schemes = []string{"etcd", "file", "mysql", "other", "postgres", "postgresql", "redis", "redis+unix"}
+
+var accepted = []struct{ raw, want, warning string }{
+	{"\ufeff REDIS://h:1/0\r\n", "redis://h:1/0", ""},
+	{`"etcd://h/app" # "prod"`, "etcd://h/app", ""},
+	{"'etcd://h/app '", "etcd://h/app", ""},
+	{"redis://h:1 # prod", "redis://h:1", ""},
+	{"etcd://h/app  # prod", "etcd://h/app", "%20"},
+	{"file:///my dir\u00a0", "file:///my%20dir", "%20"},
+	{"etcd://h/app%20", "etcd://h/app%20", ""},
+	{"redis://u:a@tcp(,password=@h", "redis://u:a%40tcp%28,password=@h", ""},
+
+	{"unix:///r.sock?db=1", "redis+unix:///r.sock?db=1", ""},
+	{"postgresql+psycopg_async://h/db", "postgresql://h/db", ""},
+	{"mysql+pymysql://h/db", "mysql://h/db", ""},
+	{"mysql2://h/db", "mysql://h/db", ""},
+	{"postgres:///db", "postgres:///db", ""},
+	{`host = h password='a\' #b' dbname=x dbname=a\ b # prod`, "postgres://:a%27%20%23b@/?dbname=a+b&host=h", ""},
+	{"password=YQ== host=/run user=", "postgres://:YQ==@/?host=%2Frun&user=", ""},
+
+	{"redis://", "redis:", "no host"},
+	{"redis://:6379", "redis://:6379", "no host"},
+	{"redis:localhost:6379/0", "redis:", "no host"},
+	{"etcd:/app", "etcd:/app", "no host"},
+	{"etcd://h/app#1", "etcd://h/app#1", "%23"},
+	{`etcd://h/app"`, "etcd://h/app%22", "quote"},
+	{"etcd://h/app,h2/app", "etcd://h/app,h2/app", "separator"},
+	{"etcd://h/a,etcd%3A//h", "etcd://h/a,etcd%3A//h", "separator"},
+
+	{"other:h:1", "other:h:1", ""},
+	{"other:a=1 host=h ", "other:a=1 host=h ", "ends in a space"},
+	{"other://a=b/c,http://d#e", "other://a=b/c,http://d#e", ""},
+	{"other://h/a\n", "other://h/a", ""},
+}
+
+func TestAccepted(t *testing.T) {
+	for _, c := range accepted {
+		u, warnings, err := lockurl.Parse(c.raw, schemes)
+		got := strings.Join(warnings, "; ")
+		if err != nil || u.String() != c.want || !strings.Contains(got, c.warning) || c.warning == "" && got != "" {
+			t.Errorf("Parse(%q) = %v, %q, %v; want %s, %q", c.raw, u, got, err, c.want, c.warning)
+		}
+	}
+}
+
+var refused = []struct{ raw, cause string }{
+	{` "" `, "is empty"},
+	{`"redis://h`, "quote"},
+	{`redis://h:1"`, "quote"},
+	{"localhost:25001", "no scheme"},
+	{"u:s3cret@h", "no scheme"},
+	{"/var/locks", "file:///"},
+	{"~/locks", "file:///"},
+	{"$REDIS_URL", "unexpanded variable"},
+	{"redis://${HOST}", "unexpanded variable"},
+	{"REDIS_URL=redis://:s3cret@h", "variable name"},
+	{"jdbc:postgresql://h/db", `remove "jdbc:"`},
+	{"u:s3cret@tcp(h:1)/db", "mysql://"},
+	{"mysql:s3cret@tcp(h:1)/db", "mysql://"},
+	{"mysql://u:s3cret@tcp(h)/db", "in place of tcp("},
+
+	{"etcds://h", `import _ "github.com/locker/locker/etcdbackend"`},
+	{"postgres+table://h", "locker/sqlbackend/postgres"},
+	{"postgresql+table://h", "locker/sqlbackend/postgres"},
+	{"postgres+tabel://h", "unknown scheme"},
+	{"postgres+://h", "unknown scheme"},
+	{"postgresql+psycopg+table://h", "unknown scheme"},
+	{"redis+tls://h", "unknown scheme"},
+
+	{"redis:h:6379", "missing //"},
+	{"redis:localhost:6380", "missing //"},
+	{"redis:localhost/1", "missing //"},
+	{"etcd:localhost/0", "missing //"},
+	{"etcd:/h:1/app", "missing //"},
+	{"postgres:u:s3cret@h/db", "missing //"},
+	{"etcd://http://h", "second scheme"},
+	{"etcd://h/app, etcd://h/app", "second scheme"},
+	{"redis://h:1,password=s3cret", "among its hosts"},
+	{"postgres://h/db;Password=s3cret", "in its path"},
+	{"postgres://h?user=u?password=s3cret", "inside another parameter"},
+	{"postgres://h?user=u@x&a=b", "@ as %40"},
+	{"redis://u:1 #s3cret@h", "# as %23"},
+	{"redis://u:?s3cret@h", "? as %3F"},
+	{"redis://u:^s3cret@h", "percent-encode"},
+	{"redis://u:%s3cret@h", "% as %25"},
+	{"etcd://h/a\nb", "line break"},
+	{"etcd://h1, h2", "space"},
+	{"etcd://h1,", "extra comma"},
+	{"etcd://::1:2379", "[::1]"},
+	{"etcd://[::1:2379", "[::1]"},
+	{"etcd://h1:1,h2:s3cret", "port"},
+	{"postgres://%2Frun/db", "?host="},
+	{"redis://h?a=1;b=2", "separate them with &"},
+	{"redis://h?a=%zz", "% as %25"},
+	{"redis://h?password=a&s3cret", "without a value"},
+
+	{"host=h password='s3cret", "keyword DSN"},
+	{"host=h password=a s3cret", "keyword DSN"},
+	{"user= password=s3cret", "keyword DSN"},
+	{"host=h password= dbname=app", "keyword DSN"},
+	{"host=h;password=s3cret", "keyword DSN"},
+	{"host=h # prod\ndbname=app", "keyword DSN"},
+}
+
+func TestRefused(t *testing.T) {
+	for _, c := range refused {
+		_, _, err := lockurl.Parse(c.raw, schemes)
+		if err == nil || !strings.Contains(err.Error(), c.cause) || strings.Contains(err.Error(), "s3cret") {
+			t.Errorf("Parse(%q): got %v, want %q and no password", c.raw, err, c.cause)
+		} else if redacted := lockurl.Redact(err.Error()); redacted != err.Error() {
+			t.Errorf("Redact garbles the error for %q: %s", c.raw, redacted)
+		}
+	}
+}
+
+func TestRegisteredSchemeWins(t *testing.T) {
+	for _, scheme := range []string{"postgres+table", "postgres+asyncpg", "unix", "mysql2", "jdbc"} {
+		u, _, err := lockurl.Parse(scheme+"://h", append([]string{scheme}, schemes...))
+		if err != nil || u.Scheme != scheme {
+			t.Errorf("%s: got %v, %v", scheme, u, err)
+		}
+	}
+}
+
+func TestLengthLimit(t *testing.T) {
+	longest := "file:/" + strings.Repeat("a", lockurl.MaxLength-len("file:/"))
+	if _, _, err := lockurl.Parse(longest, schemes); err != nil {
+		t.Error(err)
+	}
+	if _, _, err := lockurl.Parse(longest+"a", schemes); !strings.Contains(fmt.Sprint(err), "limit is 65536") {
+		t.Errorf("got %v, want the limit", err)
+	}
+}
+
+// FuzzParse uses its input first as a whole URL, and then as the middle of a password.
+func FuzzParse(f *testing.F) {
+	for _, c := range accepted {
+		f.Add(c.raw)
+	}
+	for _, c := range refused {
+		f.Add(c.raw)
+	}
+	f.Fuzz(func(t *testing.T, text string) {
+		lockurl.Redact(text)
+		lockurl.LooksLikeURL(text)
+		if u, _, err := lockurl.Parse(text, schemes); err == nil && !slices.Contains(schemes, u.Scheme) {
+			t.Errorf("Parse(%q) returned the unregistered scheme %q", text, u.Scheme)
+		}
+		const marker = "s3cret"
+		password := marker + text + marker
+		for _, raw := range []string{
+			"redis://u:" + password + "@h/0",
+			"redis:u:" + password + "@h",
+			"u:" + password + "@tcp(h)/db",
+			"postgres://h/db?password=" + url.QueryEscape(password),
+			"host=h password='" + strings.NewReplacer(`\`, `\\`, `'`, `\'`).Replace(password) + "'",
+		} {
+			u, warnings, err := lockurl.Parse(raw, schemes)
+			printed := fmt.Sprint(warnings, err)
+			if err == nil {
+				printed += u.Host + u.Path + u.User.Username() // servers and dialers repeat these
+			}
+			if len(strings.Fields(password)) == 1 || strings.HasPrefix(raw, "host=") {
+				printed += lockurl.Redact("argument " + raw + " is invalid")
+			}
+			if strings.Contains(printed, marker) {
+				t.Errorf("%q leaks its password: %s", raw, printed)
+			}
+		}
+	})
+}

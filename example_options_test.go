@@ -9,7 +9,7 @@ import (
 	"github.com/locker/locker"
 )
 
-// do runs work under the lock "k" of a new store, and prints how that ended.
+// do runs work under the lock "k" of a new store, and prints any error.
 func do(work func(ctx context.Context, lock *locker.Lock) error, opts ...locker.DoOption) {
 	_, client := newExampleClient()
 	defer client.Close()
@@ -21,13 +21,13 @@ func do(work func(ctx context.Context, lock *locker.Lock) error, opts ...locker.
 func ExampleWithTTL() {
 	do(func(_ context.Context, lock *locker.Lock) error {
 		left := time.Until(lock.Deadline())
-		fmt.Println("others wait for a dead holder at most", left.Round(time.Minute))
+		fmt.Println("without a renewal, the lock expires in", left.Round(time.Minute))
 		return nil
 	}, locker.WithTTL(time.Minute))
-	// Output: others wait for a dead holder at most 1m0s
+	// Output: without a renewal, the lock expires in 1m0s
 }
 
-// The work may outlive its TTL many times.
+// Renewals let the work run for longer than the TTL.
 func ExampleWithHeartbeat() {
 	do(func(ctx context.Context, lock *locker.Lock) error {
 		time.Sleep(300 * time.Millisecond)
@@ -49,24 +49,35 @@ func ExampleWithWait() {
 	ctx := context.Background()
 	_, client := newExampleClient()
 	defer client.Close()
-	if _, err := client.Acquire(ctx, "k"); err != nil {
+	if _, err := client.Acquire(ctx, "report"); err != nil {
 		fmt.Println(err)
 	}
-	_, err := client.Acquire(ctx, "k", locker.WithWait(20*time.Millisecond))
-	fmt.Println(errors.Is(err, context.DeadlineExceeded), errors.Is(err, locker.ErrHeld))
-	// Output: true true
+
+	err := client.Do(ctx, "report", buildReport, locker.WithWait(100*time.Millisecond))
+	switch {
+	case errors.Is(err, locker.ErrHeld):
+		fmt.Println("still busy")
+	case errors.Is(err, locker.ErrUnavailable):
+		fmt.Println("the lock server is down")
+	case err != nil:
+		fmt.Println("failed:", err)
+	}
+	// Output: still busy
 }
 
 func ExampleWithNoWait() {
 	ctx := context.Background()
 	_, client := newExampleClient()
 	defer client.Close()
-	if _, err := client.Acquire(ctx, "k"); err != nil {
+	if _, err := client.Acquire(ctx, "report"); err != nil {
 		fmt.Println(err)
 	}
-	_, err := client.Acquire(ctx, "k", locker.WithNoWait())
-	fmt.Println(errors.Is(err, locker.ErrHeld))
-	// Output: true
+
+	err := client.Do(ctx, "report", buildReport, locker.WithNoWait())
+	if errors.Is(err, locker.ErrHeld) {
+		fmt.Println("already running")
+	}
+	// Output: already running
 }
 
 func ExampleWithHolder() {
@@ -79,22 +90,21 @@ func ExampleWithHolder() {
 	// Output: nightly job
 }
 
-// Of several schedulers whose clocks differ a little, one runs the job.
+// The second scheduler skips the job, although the first has already finished it.
 func ExampleWithMinHold() {
 	ctx := context.Background()
-	store, client := newExampleClient(locker.WithMinHold(10*time.Second), locker.WithNoWait())
+	_, client := newExampleClient()
 	defer client.Close()
+
 	for range 2 {
-		err := client.Do(ctx, "job at noon", func(context.Context, *locker.Lock) error {
-			fmt.Println("the job runs")
-			return nil
-		})
-		fmt.Println(err == nil || errors.Is(err, locker.ErrHeld), len(store.Holdings()))
+		err := client.Do(ctx, "report", buildReport, locker.WithNoWait(), locker.WithMinHold(time.Minute))
+		if errors.Is(err, locker.ErrHeld) {
+			fmt.Println("already started in this period")
+		}
 	}
 	// Output:
-	// the job runs
-	// true 1
-	// true 1
+	// building the report with token 1
+	// already started in this period
 }
 
 func ExampleWithMaxHold() {
@@ -105,42 +115,52 @@ func ExampleWithMaxHold() {
 	// Output: locker: lock "k" (token 1) lost: max hold
 }
 
-// Without a heartbeat the warning comes in time to decide: to extend, or to stop.
+// Without a heartbeat, the warning leaves time to extend the lock or stop the work.
 func ExampleWithWarning() {
 	do(func(ctx context.Context, _ *locker.Lock) error {
 		<-ctx.Done()
 		return nil
 	}, locker.WithTTL(200*time.Millisecond), locker.WithoutHeartbeat(), locker.WithWarning(100*time.Millisecond, func(lock *locker.Lock) {
-		fmt.Println("soon over:", lock.Key())
+		fmt.Println("about to expire:", lock.Key())
 	}))
 	// Output:
-	// soon over: k
+	// about to expire: k
 	// locker: lock "k" (token 1) lost: expired
 }
 
 func ExampleWithReleaseTimeout() {
 	do(func(context.Context, *locker.Lock) error {
-		fmt.Println("a server that hangs holds the program up for a second at most")
+		fmt.Println("the release will take at most a second")
 		return nil
 	}, locker.WithReleaseTimeout(time.Second))
-	// Output: a server that hangs holds the program up for a second at most
+	// Output: the release will take at most a second
 }
 
-// The compensation runs once, after the work has returned, if the lock was lost.
+// If the lock was lost, the compensation runs once, after the work has returned.
 func ExampleWithCompensation() {
+	ctx := context.Background()
 	store, client := newExampleClient()
 	defer client.Close()
-	err := client.Do(context.Background(), "invoice/42", func(context.Context, *locker.Lock) error {
-		fmt.Println("charged")
-		store.Expire("invoice/42")
+	importRows := func(_ context.Context, lock *locker.Lock) error {
+		fmt.Println("wrote rows with token", lock.Token())
+		store.Lose("import", locker.ReasonExpired)
 		return nil
-	}, locker.WithCompensation(func(_ context.Context, lost *locker.LostError) error {
-		fmt.Println("refunded what was charged under token", lost.Token)
+	}
+	deleteRows := func(_ context.Context, token uint64) error {
+		fmt.Println("deleted rows with token", token)
 		return nil
-	}))
+	}
+
+	undo := func(ctx context.Context, lost *locker.LostError) error {
+		return deleteRows(ctx, lost.Token) // only the rows that this holder wrote
+	}
+	err := client.Do(ctx, "import", importRows, locker.WithCompensation(undo))
+	if failed, ok := errors.AsType[*locker.DoError](err); ok && failed.Compensation != nil {
+		fmt.Println("needs manual repair:", failed.Compensation)
+	}
 	fmt.Println(err)
 	// Output:
-	// charged
-	// refunded what was charged under token 1
-	// locker: lock "invoice/42" (token 1) lost: taken
+	// wrote rows with token 1
+	// deleted rows with token 1
+	// locker: lock "import" (token 1) lost: expired
 }

@@ -50,10 +50,13 @@ func ExampleClient_Shutdown() {
 
 	ctx, cancel := context.WithTimeout(context.Background(), 30*time.Second)
 	defer cancel()
-	fmt.Println("shutdown:", client.Shutdown(ctx))
+	if err := client.Shutdown(ctx); err != nil {
+		log.Print(err) // exit without calling Close
+	}
+	fmt.Println("shut down")
 	// Output:
 	// work finished
-	// shutdown: <nil>
+	// shut down
 }
 
 func ExampleWithMargin() {
@@ -79,15 +82,19 @@ func ExampleWithObserver() {
 }
 
 func ExampleClient_Lead() {
+	ctx := context.Background()
 	store, client := newExampleClient()
 	defer client.Close()
-
-	err := client.Lead(context.Background(), "scheduler", func(ctx context.Context, lock *locker.Lock) error {
-		fmt.Println("leading with token", lock.Token())
-		if lock.Token() == 1 {
+	runScheduler := func(ctx context.Context, token uint64) error {
+		fmt.Println("leading with token", token)
+		if token == 1 {
 			store.Lose("scheduler", locker.ReasonExpired) // Lead campaigns again
 		}
 		return ctx.Err() // returning while the lock is held resigns
+	}
+
+	err := client.Lead(ctx, "scheduler", func(ctx context.Context, lock *locker.Lock) error {
+		return runScheduler(ctx, lock.Token()) // must return when ctx is canceled
 	})
 	fmt.Println(err)
 	// Output:
@@ -97,11 +104,12 @@ func ExampleClient_Lead() {
 }
 
 func ExampleClient_DoAll() {
+	ctx := context.Background()
 	_, client := newExampleClient()
 	defer client.Close()
 
 	from, to := "account/7", "account/3"
-	err := client.DoAll(context.Background(), []string{from, to},
+	err := client.DoAll(ctx, []string{from, to},
 		func(_ context.Context, locks map[string]*locker.Lock) error {
 			fmt.Println("transfer with tokens", locks[from].Token(), "and", locks[to].Token())
 			return nil
@@ -113,11 +121,12 @@ func ExampleClient_DoAll() {
 }
 
 func ExampleWithPermits() {
+	ctx := context.Background()
 	_, client := newExampleClient()
 	defer client.Close()
 
 	for range 3 {
-		lock, err := client.Acquire(context.Background(), "export", locker.WithPermits(2), locker.WithNoWait())
+		lock, err := client.Acquire(ctx, "export", locker.WithPermits(2), locker.WithNoWait())
 		if err != nil {
 			fmt.Println(err)
 			continue

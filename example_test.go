@@ -14,7 +14,7 @@ import (
 	"github.com/locker/locker/membackend"
 )
 
-// The examples run on a store in memory; a program opens a server by its URL.
+// newExampleClient returns a Client on a new store in memory. Real programs call locker.Open.
 func newExampleClient(opts ...locker.Option) (*membackend.Store, *locker.Client) {
 	store := membackend.NewStore()
 	client, err := locker.New(store.Locker(), opts...)
@@ -22,6 +22,12 @@ func newExampleClient(opts ...locker.Option) (*membackend.Store, *locker.Client)
 		log.Fatal(err)
 	}
 	return store, client
+}
+
+// buildReport stands for the work that a lock protects.
+func buildReport(ctx context.Context, lock *locker.Lock) error {
+	fmt.Println("building the report with token", lock.Token())
+	return ctx.Err()
 }
 
 func Example() {
@@ -34,7 +40,7 @@ func Example() {
 
 	err = client.Do(ctx, "invoice/42", func(ctx context.Context, lock *locker.Lock) error {
 		fmt.Println("charging under token", lock.Token())
-		return ctx.Err() // it ends, with the cause, the moment the lock can no longer be trusted
+		return ctx.Err() // ctx is canceled if the lock is lost
 	}, locker.WithTTL(10*time.Second))
 	fmt.Println(err)
 	// Output:
@@ -69,7 +75,7 @@ func ExampleOpen() {
 	// locker: mem: open: unsupported URL parameter "ttl" (supported: none)
 }
 
-// A Locker can be decorated before a Client is made of it.
+// Use OpenLocker to wrap a backend before passing it to New.
 func ExampleOpenLocker() {
 	l, err := locker.OpenLocker(context.Background(), "mem://decorated", locker.Config{})
 	if err != nil {
@@ -88,13 +94,13 @@ func ExampleOpenLocker() {
 func ExampleRegister() {
 	locker.Register("example", func(_ context.Context, cfg locker.Config) (locker.Locker, error) {
 		if cfg.URL.Host == "" {
-			return nil, errors.New("name a host: example://HOST")
+			return nil, errors.New("missing host")
 		}
 		return membackend.New(), nil
 	})
 	_, err := locker.Open(context.Background(), "example://")
 	fmt.Println(err)
-	// Output: locker: example: open: name a host: example://HOST
+	// Output: locker: example: open: missing host
 }
 
 func ExampleSchemes() {
@@ -107,7 +113,7 @@ func ExampleClient_Do() {
 	defer client.Close()
 
 	err := client.Do(context.Background(), "invoice/42", func(ctx context.Context, _ *locker.Lock) error {
-		store.Expire("invoice/42") // an operator takes the lock away
+		store.Expire("invoice/42") // as if an operator had revoked the lock
 		<-ctx.Done()
 		return context.Cause(ctx)
 	})
@@ -116,19 +122,23 @@ func ExampleClient_Do() {
 }
 
 func ExampleClient_Acquire() {
-	ctx := context.Background()
-	_, client := newExampleClient(locker.WithHolder("first"))
+	_, client := newExampleClient()
 	defer client.Close()
 
-	lock, err := client.Acquire(ctx, "k")
-	if err != nil {
-		log.Fatal(err)
+	run := func(ctx context.Context) (err error) {
+		lock, err := client.Acquire(ctx, "report")
+		if err != nil {
+			return err
+		}
+		defer func() { err = errors.Join(err, lock.Release(ctx)) }()
+
+		ctx, cancel := lock.Bind(ctx) // also canceled if the lock is lost
+		defer cancel()
+		return buildReport(ctx, lock)
 	}
-	_, err = client.Acquire(ctx, "k", locker.WithNoWait())
-	fmt.Println(errors.Is(err, locker.ErrHeld))
-	fmt.Println(lock.Release(ctx))
+	fmt.Println(run(context.Background()))
 	// Output:
-	// true
+	// building the report with token 1
 	// <nil>
 }
 
@@ -146,7 +156,7 @@ func ExampleClient_Inspect() {
 	// Output: nightly job true <nil>
 }
 
-// What not every backend can is found by As.
+// As finds a backend's optional interfaces.
 func ExampleClient_Locker() {
 	ctx := context.Background()
 	_, client := newExampleClient()
@@ -199,7 +209,7 @@ func ExampleAs() {
 	// locker: lock "stuck" (token 1) lost: taken
 }
 
-// exampleLock is a lock on "k" in a new store.
+// exampleLock acquires "k" in a new store.
 func exampleLock(opts ...locker.Option) (*membackend.Store, *locker.Client, *locker.Lock) {
 	store, client := newExampleClient(opts...)
 	lock, err := client.Acquire(context.Background(), "k")
@@ -260,7 +270,7 @@ func ExampleLock_Done() {
 	// Output: locker: lock "k" (token 1) lost: expired
 }
 
-// Err compares clocks when it is called, so it is worth a call before each write that must not come late.
+// Err reads the clock, so call it before a write that must not happen late.
 func ExampleLock_Err() {
 	_, client, lock := exampleLock()
 	defer client.Close()
@@ -277,8 +287,8 @@ func ExampleLock_Deadline() {
 	before := time.Now()
 	_, client, lock := exampleLock(locker.WithTTL(10 * time.Second))
 	defer client.Close()
-	trusted := lock.Deadline().Sub(before) // 10 s less the margin of 102 ms, and counted from the sending
-	fmt.Println(trusted.Round(time.Second/2), trusted < 10*time.Second)
+	valid := lock.Deadline().Sub(before) // the TTL minus a margin of 102 ms
+	fmt.Println(valid.Round(time.Second/2), valid < 10*time.Second)
 	// Output: 10s true
 }
 
@@ -299,7 +309,7 @@ func ExampleLock_Release() {
 	_, client, lock := exampleLock()
 	defer client.Close()
 	fmt.Println(lock.Release(ctx))
-	fmt.Println(lock.Release(ctx)) // the second call answers like the first
+	fmt.Println(lock.Release(ctx)) // a second call returns the same result
 	// Output:
 	// <nil>
 	// <nil>
@@ -318,7 +328,7 @@ func ExampleGuard_Do() {
 	}
 	write(3)
 	write(4)
-	write(3) // its lock was lost long ago
+	write(3) // a late write by the previous holder
 	// Output:
 	// written under token 3
 	// written under token 4
@@ -331,9 +341,9 @@ func ExampleRequest_Validate() {
 }
 
 func ExampleCapabilities() {
-	promises := membackend.New().Capabilities()
-	fmt.Println("freed early by:", promises.EarlyFree)
-	fmt.Println("tokens survive:", promises.Fencing)
+	caps := membackend.New().Capabilities()
+	fmt.Println("freed early by:", caps.EarlyFree)
+	fmt.Println("tokens survive:", caps.Fencing)
 	// Output:
 	// freed early by: none
 	// tokens survive: nothing
@@ -390,7 +400,7 @@ func ExampleWithLogger() {
 	_, client := newExampleClient(locker.WithLogger(slog.New(slog.NewTextHandler(os.Stdout, short))))
 	defer client.Close()
 	err := client.Do(context.Background(), "k", func(context.Context, *locker.Lock) error {
-		return client.Locker().Close() // the server goes away: nobody knows how the release ends
+		return client.Locker().Close() // makes the release fail
 	})
 	fmt.Println(err)
 	// Output:

@@ -1,0 +1,87 @@
+package locker_test
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"log"
+	"sync"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/locker/locker"
+	"github.com/locker/locker/membackend"
+)
+
+// A job checks its context between steps, and passes it to everything that blocks.
+func Example_longJob() {
+	ctx := context.Background()
+	_, client := newExampleClient()
+	defer client.Close()
+	batches := []string{"a.csv", "b.csv"}
+	save := func(_ context.Context, batch string, token uint64) error {
+		fmt.Println("saved", batch, "with token", token)
+		return nil
+	}
+
+	err := client.Do(ctx, "import", func(ctx context.Context, lock *locker.Lock) error {
+		for _, batch := range batches {
+			if err := ctx.Err(); err != nil {
+				return err // the lock was lost, or the caller canceled
+			}
+			if err := save(ctx, batch, lock.Token()); err != nil {
+				return err
+			}
+		}
+		return nil
+	})
+	fmt.Println(err)
+	// Output:
+	// saved a.csv with token 1
+	// saved b.csv with token 1
+	// <nil>
+}
+
+// During a migration from another lock library, take the old lock inside the new one.
+func Example_migration() {
+	ctx := context.Background()
+	_, client := newExampleClient()
+	defer client.Close()
+	var old sync.Mutex
+	runWithOldLock := func(context.Context) error {
+		old.Lock()
+		defer old.Unlock()
+		fmt.Println("holding both locks")
+		return nil
+	}
+
+	err := client.Do(ctx, "report", func(ctx context.Context, _ *locker.Lock) error {
+		return runWithOldLock(ctx) // your existing code, with its own lock and unlock
+	})
+	if err != nil {
+		log.Print(err)
+	}
+	// Output: holding both locks
+}
+
+// This is the example test in docs/guide.md.
+func TestJobStopsDuringOutage(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		store := membackend.NewStore()
+		client, err := locker.New(store.Locker())
+		if err != nil {
+			t.Fatal(err)
+		}
+		defer client.Close()
+
+		time.AfterFunc(time.Minute, func() { store.SetAvailable(false) })
+		err = client.Do(t.Context(), "import", func(ctx context.Context, _ *locker.Lock) error {
+			<-ctx.Done() // call your job here
+			return ctx.Err()
+		})
+		if !errors.Is(err, locker.ErrLost) || !errors.Is(err, context.Canceled) {
+			t.Errorf("got %v, want a job canceled by a lost lock", err)
+		}
+	})
+}

@@ -1,6 +1,7 @@
-// Command longjob shows a job that takes longer than its lock's time to live, what a second client sees meanwhile, and
-// what the job sees when the lock is taken away from it. Without an argument it needs no server; otherwise the argument is the
-// URL of one: redis://127.0.0.1:6379.
+// Longjob shows a job that outlives its TTL and then loses its lock in a network partition. The job
+// is canceled before the next worker starts, and compensates.
+//
+// It needs no server: both workers share a store in memory, and the partition is simulated.
 package main
 
 import (
@@ -8,90 +9,98 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"log"
 	"os"
+	"sync/atomic"
 	"time"
 
 	"github.com/locker/locker"
-	_ "github.com/locker/locker/membackend"
-	_ "github.com/locker/locker/redisbackend"
+	"github.com/locker/locker/membackend"
 )
 
-const ttl = time.Second
+const (
+	key         = "import"
+	ttl         = time.Second
+	margin      = 400 * time.Millisecond // the time that a job gets to stop
+	partitionAt = 2100 * time.Millisecond
+)
 
 func main() {
-	url := "mem://example"
-	if len(os.Args) > 1 {
-		url = os.Args[1]
-	}
-	if err := run(context.Background(), url, os.Stdout); err != nil {
-		fmt.Fprintln(os.Stderr, err)
-		os.Exit(1)
+	if err := run(context.Background(), os.Stdout); err != nil {
+		log.Fatal(err)
 	}
 }
 
-func run(ctx context.Context, url string, out io.Writer) (err error) {
-	begin := time.Now()
+func run(ctx context.Context, out io.Writer) error {
+	start, logger := time.Now(), log.New(out, "", 0)
 	say := func(format string, args ...any) {
-		fmt.Fprintf(out, "%4.1fs  %s\n", time.Since(begin).Seconds(), fmt.Sprintf(format, args...))
+		logger.Printf("%.1fs  %s", time.Since(start).Seconds(), fmt.Sprintf(format, args...))
 	}
-	first, err := locker.Open(ctx, url, locker.WithTTL(ttl), locker.WithHolder("the first"))
+
+	store := membackend.NewStore()
+	conn := &connection{Locker: store.Locker()}
+	a, err := locker.New(conn, locker.WithTTL(ttl), locker.WithMargin(margin), locker.WithReleaseTimeout(margin))
 	if err != nil {
 		return err
 	}
-	defer func() { err = errors.Join(err, first.Close()) }()
-	second, err := locker.Open(ctx, url, locker.WithTTL(ttl), locker.WithHolder("the second"))
+	defer a.Close()
+	b, err := locker.New(store.Locker())
 	if err != nil {
 		return err
 	}
-	defer func() { err = errors.Join(err, second.Close()) }()
+	defer b.Close()
 
-	work := func(ctx context.Context, lock *locker.Lock) error {
-		say("first:    holds the lock with token %d; its TTL is %v, the job takes three", lock.Token(), ttl)
-		wait(ctx, 3*ttl)
-		_, held := second.Acquire(ctx, "job", locker.WithNoWait())
-		say("second:   %v", held)
-
-		say("operator: takes the lock away")
-		if err := takeAway(ctx, second); err != nil {
-			return err
-		}
-		wait(ctx, ttl)
-		say("first:    stops working: %v", context.Cause(ctx))
+	successor := func(_ context.Context, lock *locker.Lock) error {
+		say("B acquires the lock with token %d", lock.Token())
 		return nil
+	}
+	successorDone := make(chan error, 1)
+
+	job := func(ctx context.Context, lock *locker.Lock) error {
+		say("A acquires the lock with token %d and a TTL of %v; B waits", lock.Token(), ttl)
+		go func() { successorDone <- b.Do(context.WithoutCancel(ctx), key, successor) }()
+
+		progress, partition := time.NewTimer(ttl*3/2), time.NewTimer(partitionAt)
+		for {
+			select {
+			case <-progress.C:
+				say("A is still working, because its lock is renewed")
+			case <-partition.C:
+				conn.down.Store(true)
+				say("A loses its connection to the lock server")
+			case <-ctx.Done():
+				say("A is canceled: %v", context.Cause(ctx))
+				return ctx.Err()
+			}
+		}
 	}
 	undo := func(_ context.Context, lost *locker.LostError) error {
-		say("first:    undoes what it did under token %d", lost.Token)
+		say("A compensates for its work under token %d", lost.Token)
 		return nil
 	}
-	if err := first.Do(ctx, "job", work, locker.WithCompensation(undo)); !errors.Is(err, locker.ErrLost) {
-		return fmt.Errorf("the job should have been told that its lock was lost, but: %w", err)
+
+	if err := a.Do(ctx, key, job, locker.WithCompensation(undo)); !errors.Is(err, locker.ErrLost) {
+		return fmt.Errorf("expected a lost lock: %w", err)
 	}
-	lock, err := second.Acquire(ctx, "job")
-	if err != nil {
-		return err
-	}
-	say("second:   holds the lock with token %d, and every guard refuses what the first might still write", lock.Token())
-	return lock.Release(ctx)
+	return <-successorDone
 }
 
-// takeAway is what an operator does to a lock whose holder is stuck.
-func takeAway(ctx context.Context, c *locker.Client) error {
-	holding, err := c.Inspect(ctx, "job")
-	if err != nil {
-		return err
-	}
-	breaker, ok := locker.As[locker.Breaker](c.Locker())
-	if !ok {
-		return errors.ErrUnsupported
-	}
-	return breaker.Break(ctx, holding)
+// connection is a Locker whose renewals and releases fail while down is set.
+type connection struct {
+	locker.Locker
+	down atomic.Bool
 }
 
-func wait(ctx context.Context, d time.Duration) {
-	timer := time.NewTimer(d)
-	defer timer.Stop()
-	select {
-	case <-timer.C:
-	case <-ctx.Done():
+func (c *connection) Extend(ctx context.Context, lease locker.Lease) (locker.Lease, error) {
+	if c.down.Load() {
+		return locker.Lease{}, locker.ErrUnavailable
 	}
+	return c.Locker.Extend(ctx, lease)
+}
+
+func (c *connection) Release(ctx context.Context, lease locker.Lease) error {
+	if c.down.Load() {
+		return locker.ErrUnavailable
+	}
+	return c.Locker.Release(ctx, lease)
 }

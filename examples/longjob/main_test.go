@@ -1,24 +1,25 @@
 package main
 
 import (
-	"regexp"
+	"os"
 	"strings"
 	"testing"
+	"testing/synctest"
 )
 
-func TestRun(t *testing.T) {
-	var out strings.Builder
-	if err := run(t.Context(), "mem://longjob-test", &out); err != nil {
+// The fake clock makes the printed times exact.
+func TestOutputMatchesReadme(t *testing.T) {
+	readme, err := os.ReadFile("../../README.md")
+	if err != nil {
 		t.Fatal(err)
 	}
-	for _, want := range []string{
-		`3\.\ds  second:   locker: "job" is held by "the first" for another`,
-		`3\.\ds  first:    stops working: locker: lock "job" \(token \d+\) lost: taken`,
-		`first:    undoes what it did under token \d+`,
-		`second:   holds the lock with token \d+`,
-	} {
-		if !regexp.MustCompile(want).MatchString(out.String()) {
-			t.Errorf("no line matches %q in:\n%s", want, out.String())
+	synctest.Test(t, func(t *testing.T) {
+		var out strings.Builder
+		if err := run(t.Context(), &out); err != nil {
+			t.Fatal(err)
 		}
-	}
+		if !strings.Contains(string(readme), "```text\n"+out.String()+"```") {
+			t.Errorf("README.md does not show this output:\n%s", &out)
+		}
+	})
 }

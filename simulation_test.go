@@ -21,7 +21,11 @@ var simulations = flag.Uint64("simulations", 100, "how many runs TestSimulation 
 // nothing else, and nothing may be left behind.
 func TestSimulation(t *testing.T) {
 	var done, lost int
-	for seed := range *simulations {
+	seeds := *simulations
+	if testing.Short() {
+		seeds = min(seeds, 25)
+	}
+	for seed := range seeds {
 		synctest.Test(t, func(t *testing.T) {
 			s := &simulation{T: t, seed: seed, dice: rand.New(rand.NewPCG(seed, 0)), store: membackend.NewStore()} //nolint:gosec // The same seed throws the same dice.
 			s.run()

@@ -30,6 +30,7 @@ type spy struct {
 
 	mu       sync.Mutex
 	calls    []call
+	counts   map[string]int // of calls, by operation
 	fates    map[string]func(n int) fate
 	extends  map[string]int  // under way, by request ID
 	releases map[string]bool // begun
@@ -125,7 +126,7 @@ func setup(t *testing.T, opts ...locker.Option) (*spy, *locker.Client) {
 func newSpy(t *testing.T) *spy {
 	store := membackend.NewStore()
 	return &spy{
-		t: t, store: store, next: store.Locker(), made: time.Now(),
+		t: t, store: store, next: store.Locker(), made: time.Now(), counts: make(map[string]int),
 		fates: make(map[string]func(int) fate), extends: make(map[string]int), releases: make(map[string]bool),
 	}
 }
@@ -157,12 +158,7 @@ func acquire(t *testing.T, c *locker.Client, opts ...locker.Option) *locker.Lock
 func (s *spy) on(op string, fates func(n int) fate) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	seen := 0
-	for _, c := range s.calls {
-		if c.op == op {
-			seen++
-		}
-	}
+	seen := s.counts[op]
 	s.fates[op] = func(n int) fate { return fates(n - seen) }
 }
 
@@ -196,14 +192,9 @@ func (s *spy) note(c call) fate {
 			s.t.Errorf("at %v: a release overlaps with an extend", c.at)
 		}
 	}
-	n := 0
-	for _, before := range s.calls {
-		if before.op == c.op {
-			n++
-		}
-	}
+	s.counts[c.op]++
 	if fates := s.fates[c.op]; fates != nil {
-		return fates(n)
+		return fates(s.counts[c.op])
 	}
 	return delivered
 }

@@ -8,15 +8,19 @@ import (
 
 	"github.com/locker/locker"
 	"github.com/locker/locker/conformance"
+	"github.com/locker/locker/internal/servertest"
 	"github.com/locker/locker/membackend"
 )
 
-// TestConformance has no child processes and no server to restart: a store lives and dies with its process. The
-// conformance package's own tests run those rows on a store behind a server of theirs.
+// quickChecks are the checks that run with -short. They do not wait for leases to expire.
+const quickChecks = `^(exclusive.*|tokens-increase|held-is-known|handover|break|list|no-leftovers)$`
+
+// TestConformance has no child processes and no server to restart, because a Store lives in one
+// process. The conformance package's own tests run those checks on a Store behind a server.
 func TestConformance(t *testing.T) {
 	t.Parallel()
 	store := membackend.NewStore()
-	conformance.Run(t, conformance.Harness{
+	conformance.Run(servertest.Short(t, quickChecks), conformance.Harness{
 		TTL: time.Second,
 		Open: func(_ context.Context, net *conformance.Network) (locker.Locker, error) {
 			return net.Wrap(store.Locker()), nil

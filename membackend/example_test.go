@@ -26,7 +26,7 @@ func ExampleNew() {
 	// <nil>
 }
 
-// Several Lockers of one Store exclude each other like several processes.
+// Backends that share a Store exclude each other as separate processes would.
 func ExampleNewStore() {
 	ctx := context.Background()
 	store := membackend.NewStore()
@@ -53,7 +53,7 @@ func ExampleNewStore() {
 	// monday's job
 }
 
-// Expire shows what a program does when its lock is taken away.
+// Revoke a lock to test the compensation. The reason is "taken", not "expired".
 func ExampleStore_Expire() {
 	backend := membackend.New()
 	client, err := locker.New(backend)
@@ -66,12 +66,12 @@ func ExampleStore_Expire() {
 		<-ctx.Done()
 		return nil
 	}, locker.WithCompensation(func(_ context.Context, lost *locker.LostError) error {
-		fmt.Println("refund of what was done under token", lost.Token)
+		fmt.Println("refunding the charge made with token", lost.Token)
 		return nil
 	}))
 	fmt.Println(err)
 	// Output:
-	// refund of what was done under token 1
+	// refunding the charge made with token 1
 	// locker: lock "invoice/42" (token 1) lost: taken
 }
 
@@ -96,8 +96,7 @@ func ExampleStore_Holdings() {
 	// b worker 7 1
 }
 
-// A URL chooses the backend at startup. In the tests of a program it can be a store in memory: everybody who opens
-// the same name shares it.
+// Clients in one process that open the same name share a store.
 func Example_url() {
 	ctx := context.Background()
 	client, err := locker.Open(ctx, "mem://example")

@@ -1,0 +1,18 @@
+// Package membackend keeps locks in this process's memory. It is a small implementation of
+// [locker.Locker] and a test double for programs that use locks. It works in [testing/synctest]
+// bubbles.
+//
+// A [Store] plays the server, and a [Backend] one client's connection to it. Backends that share a
+// Store exclude each other as separate processes would. Waiters are served in FIFO order.
+//
+// # URLs
+//
+// Importing the package registers the scheme "mem". The URL mem://NAME opens the store with that
+// name, which is created on first use and lasts until the process exits. It has no parameters.
+//
+// # Faults
+//
+// [Store.Lose] ends a lock with a chosen [locker.Reason], and [Store.SetAvailable] simulates an
+// outage. [Store.Holdings] lists the held locks. To reach the Store behind a URL, find the
+// [*Backend] with [locker.As] and call [Backend.Store].
+package membackend

@@ -1,0 +1,36 @@
+package membackend
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"time"
+
+	"github.com/locker/locker"
+)
+
+// Extend implements [locker.Locker].
+func (b *Backend) Extend(ctx context.Context, lease locker.Lease) (locker.Lease, error) {
+	if err := cmp.Or(b.ready(ctx), b.own(lease)); err != nil {
+		return lease, failed("extend", lease.Key, err)
+	}
+	if lease.TTL < locker.MinTTL || lease.TTL > locker.MaxTTL {
+		return lease, failed("extend", lease.Key, fmt.Errorf("a TTL of %v is not between %v and %v", lease.TTL, locker.MinTTL, locker.MaxTTL))
+	}
+	fresh, err := b.store.extend(lease)
+	return fresh, failed("extend", lease.Key, err)
+}
+
+func (s *Store) extend(lease locker.Lease) (locker.Lease, error) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	k := s.live(lease.Key)
+	if k == nil || k.holder.lease.ID != lease.ID {
+		return lease, locker.ErrLost
+	}
+	g := k.holder
+	g.lease.Start, g.lease.TTL = time.Now(), lease.TTL
+	g.until = g.lease.Start.Add(lease.TTL)
+	g.expiry.Reset(lease.TTL)
+	return g.lease, nil
+}

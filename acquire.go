@@ -179,7 +179,7 @@ func (c *Client) obtain(wait context.Context, l *Lock, req Request) error {
 		after = c.clock.Now()
 		switch {
 		case errors.Is(err, ErrLost):
-			return unavailable(fmt.Errorf("the server did not confirm it: %v", err)) //nolint:errorlint // Acquire never returns ErrLost
+			return unavailable(fmt.Errorf("the server did not confirm the grant: %v", err)) //nolint:errorlint // Acquire never returns ErrLost
 		case err != nil:
 			return err
 		case after.Parted(before):
@@ -222,7 +222,7 @@ func (c *Client) withdraw(ctx context.Context, req Request, s *settings) {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), s.releaseTimeout)
 	defer cancel()
 	if err := c.release(ctx, Lease{Key: req.Key, ID: req.ID}, s); err != nil && !errors.Is(err, ErrLost) {
-		s.logger.WarnContext(ctx, "a failed acquire could not be withdrawn: its lock, if any, ends with its TTL",
+		s.logger.WarnContext(ctx, "could not withdraw a failed acquire; any lock it was granted will expire",
 			"key", req.Key, "error", err)
 	}
 }

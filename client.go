@@ -29,12 +29,12 @@ type Client struct {
 
 	mu    sync.Mutex
 	locks map[*Lock]struct{} // locks that are held or not yet cleaned up
-	work  sync.WaitGroup     // what Close waits for: calls, locks and clean-ups
+	work  sync.WaitGroup     // what Close waits for: calls, locks and cleanups
 	jobs  sync.WaitGroup     // what only Shutdown waits for: Do and DoAll, with compensation
 }
 
-// New makes a Client for a Locker that the program has made, and does not close it. The options are the defaults for
-// all calls.
+// New returns a Client that uses l. The options become the defaults for its calls. Closing the
+// Client does not close l.
 func New(l Locker, opts ...Option) (*Client, error) {
 	if l == nil {
 		return nil, &Error{Op: "open", Err: errors.New("the Locker is nil")}
@@ -51,7 +51,7 @@ func New(l Locker, opts ...Option) (*Client, error) {
 		locks:    make(map[*Lock]struct{}),
 		done:     make(chan struct{}),
 	}
-	// Only this module can name the type of such a clock: its tests suspend a machine by it.
+	// Tests supply a clock to simulate a suspend. Its type is internal to this module.
 	if own, ok := As[interface{ Clock() clock.Clock }](l); ok {
 		c.clock = own.Clock()
 	}
@@ -60,10 +60,11 @@ func New(l Locker, opts ...Option) (*Client, error) {
 	return c, nil
 }
 
-// Locker returns the Locker behind the Client, for what not every backend can: see [As].
+// Locker returns the Client's backend. Pass it to [As] to find optional interfaces.
 func (c *Client) Locker() Locker { return c.locker }
 
-// Inspect tells who holds key. Where the backend cannot tell it answers errors.ErrUnsupported.
+// Inspect returns the current holder of key. The error matches [errors.ErrUnsupported] if the
+// backend is not an [Inspector].
 func (c *Client) Inspect(ctx context.Context, key string) (Holding, error) {
 	inspector, ok := As[Inspector](c.locker)
 	if !ok {
@@ -76,7 +77,7 @@ func (c *Client) Inspect(ctx context.Context, key string) (Holding, error) {
 	call := within(ctx, c.ctx, 0)
 	defer call.end()
 	holding, err := inspector.Inspect(call, key)
-	if err != nil && call.Err() != nil && context.Cause(call) == ErrClosed { //nolint:errorlint // the very cause we set
+	if err != nil && call.Err() != nil && context.Cause(call) == ErrClosed { //nolint:errorlint // the cause that Close sets
 		err = &Error{Op: "inspect", Key: key, Err: ErrClosed}
 	}
 	return holding, err
@@ -93,7 +94,7 @@ func (c *Client) begin(group *sync.WaitGroup) error {
 	return nil
 }
 
-// keep notes a granted lock, so that Close releases it.
+// keep registers a granted lock, so that Close releases it.
 func (c *Client) keep(l *Lock) error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -105,7 +106,7 @@ func (c *Client) keep(l *Lock) error {
 	return nil
 }
 
-// drop forgets a lock for which nothing more is to be done.
+// drop unregisters a lock that needs no further cleanup.
 func (c *Client) drop(l *Lock) {
 	c.mu.Lock()
 	delete(c.locks, l)

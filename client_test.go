@@ -192,7 +192,7 @@ func TestBadRequestsSendNothing(t *testing.T) {
 	s, c := setup(t)
 	for key, want := range map[string]string{
 		"":                           "the key is empty",
-		strings.Repeat("x", 513):     "the key has 513 bytes: the most is 512",
+		strings.Repeat("x", 513):     "the key has 513 bytes: the limit is 512",
 		"a\x00b":                     "NUL",
 		"\xff":                       "not valid UTF-8",
 		strings.Repeat("é", 300):     "the key has 600 bytes",

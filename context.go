@@ -6,22 +6,25 @@ import (
 	"time"
 )
 
-// callContext is the context of one call to the Locker: a copy of the caller's that also ends with the Client, and at the end
-// of the call's time. A backend that is answered at once often does not ask for Done: then there is no need for a timer,
-// nor for entries in other contexts, which would cost more than all else that a Client does for a call. So the context that has
-// them is made when somebody asks.
+// callContext is the context of one call to the Locker. It is done when the caller's context is
+// done, the Client closes, or its own deadline passes.
+//
+// The timer and the registrations with both parents cost more than the rest of the Client's work
+// for a call, and a backend that returns quickly may never call Done. They are created on first
+// use.
 type callContext struct {
 	context.Context                 // the caller's
-	client          context.Context // ends with ErrClosed; nil if the call may outlive the Client
+	client          context.Context // canceled with ErrClosed; nil if the call may outlive the Client
 	deadline        time.Time       // zero if it has none of its own
 
 	mu    sync.Mutex
-	full  context.Context // nil until it is made
-	stop  func()          // ends it
+	full  context.Context // nil until first use
+	stop  func()          // cancels full
 	ended bool
 }
 
-// within returns a callContext. The time bounds the call if it is not 0. The caller calls end when the call is over.
+// within returns a callContext that times out after bound, unless bound is zero. The caller must
+// call end.
 func within(ctx, client context.Context, bound time.Duration) *callContext {
 	c := &callContext{Context: ctx, client: client}
 	if bound > 0 {
@@ -30,7 +33,7 @@ func within(ctx, client context.Context, bound time.Duration) *callContext {
 	return c
 }
 
-// end is the function that cancels the context.
+// end cancels the context.
 func (c *callContext) end() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -40,7 +43,7 @@ func (c *callContext) end() {
 	}
 }
 
-// whole makes the full context if need be. It is called with mu held.
+// whole returns the full context, creating it if necessary. The caller holds c.mu.
 func (c *callContext) whole() context.Context {
 	if c.full != nil {
 		return c.full
@@ -54,7 +57,7 @@ func (c *callContext) whole() context.Context {
 			cancel(nil)
 		}
 		if c.client.Err() != nil {
-			cancel(ErrClosed) // now, and not when that function has run
+			cancel(ErrClosed) // the AfterFunc may not have run yet
 		}
 	}
 	if !c.deadline.IsZero() {
@@ -96,10 +99,11 @@ func (c *callContext) Err() error {
 	if c.full == nil && going {
 		return nil
 	}
-	return c.whole().Err() // which of them was first is remembered
+	return c.whole().Err() // the full context remembers the first cause
 }
 
-// Value implements [context.Context]. The full context answers how it can be told of the end of its parents cheaply.
+// Value implements [context.Context]. It prefers the full context, because package context uses
+// Value to find the cause and to attach children without a goroutine.
 func (c *callContext) Value(key any) any {
 	c.mu.Lock()
 	full := c.full

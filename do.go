@@ -8,23 +8,23 @@ import (
 	"time"
 )
 
-// DoError is the answer of [Client.Do] when the lock was lost, also if the work succeeded. It matches ErrLost, and
-// whatever Work and Compensation match.
+// DoError is returned by [Client.Do] and [Client.DoAll] if a lock was lost, even if the work
+// succeeded. It matches [ErrLost] and wraps Work and Compensation.
 type DoError struct {
 	Lost         *LostError
-	Work         error // what the work returned
-	Compensation error // what the compensation returned; nil also if there is none
+	Work         error // the result of the work
+	Compensation error // the result of the compensation; nil if none was set
 }
 
-// Error tells all three.
+// Error describes the loss and any errors from the work and the compensation.
 func (e *DoError) Error() string {
 	var b strings.Builder
 	b.WriteString(e.Lost.Error())
 	if e.Work != nil {
-		fmt.Fprintf(&b, "; the work: %v", e.Work)
+		fmt.Fprintf(&b, "; work: %v", e.Work)
 	}
 	if e.Compensation != nil {
-		fmt.Fprintf(&b, "; the compensation: %v", e.Compensation)
+		fmt.Fprintf(&b, "; compensation: %v", e.Compensation)
 	}
 	return b.String()
 }
@@ -56,7 +56,7 @@ func (e *DoError) Unwrap() []error {
 func (c *Client) Do(ctx context.Context, key string, work func(ctx context.Context, lock *Lock) error, opts ...DoOption) error {
 	s, err := with(c.defaults, opts)
 	if err == nil && work == nil {
-		err = errors.New("the work is nil")
+		err = errors.New("the work function is nil")
 	}
 	if err != nil {
 		return &Error{Op: "do", Key: key, Err: err}
@@ -75,7 +75,7 @@ func (c *Client) Do(ctx context.Context, key string, work func(ctx context.Conte
 // run runs work, releases the lock, and compensates if it was lost.
 func (l *Lock) run(ctx context.Context, work func(context.Context, *Lock) error) (err error) {
 	workCtx, cancel := l.Bind(ctx)
-	defer func() { // also when the work panics
+	defer func() { // runs even if work panics
 		cancel()
 		if lost := l.finish(ctx); lost != nil {
 			err = &DoError{Lost: lost, Work: err, Compensation: l.compensate(ctx, lost)}
@@ -84,14 +84,14 @@ func (l *Lock) run(ctx context.Context, work func(context.Context, *Lock) error)
 	return work(workCtx, l)
 }
 
-// finish releases the lock after the work and tells whether it was lost.
+// finish releases the lock after the work. It returns the loss, if there was one.
 func (l *Lock) finish(ctx context.Context) *LostError {
 	err := l.Release(ctx)
 	if lost, ok := errors.AsType[*LostError](err); ok {
 		return lost
 	}
 	if err != nil {
-		l.settings.logger.WarnContext(ctx, "the work is done, but no answer says that its lock was released: it ends with its TTL",
+		l.settings.logger.WarnContext(ctx, "release not confirmed after the work finished; the lock will expire",
 			"key", l.lease.Key, "token", l.lease.Token, "error", err)
 	}
 	return nil

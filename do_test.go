@@ -129,7 +129,7 @@ func TestDoErrorTellsAll(t *testing.T) {
 	err := &locker.DoError{Lost: &locker.LostError{Key: "k", Token: 7, Reason: locker.ReasonExpired}}
 	equal(t, "message", err.Error(), `locker: lock "k" (token 7) lost: expired`)
 	err.Work, err.Compensation = errWork, errUndo
-	equal(t, "message", err.Error(), `locker: lock "k" (token 7) lost: expired; the work: the printer burns; the compensation: no refund`)
+	equal(t, "message", err.Error(), `locker: lock "k" (token 7) lost: expired; work: the printer burns; compensation: no refund`)
 }
 
 func TestDoWithoutTheLockRunsNothing(t *testing.T) {
@@ -299,7 +299,7 @@ func TestCloseDuringDo(t *testing.T) {
 
 func TestDoRefusesNilWork(t *testing.T) {
 	s, c := setup(t)
-	if err := c.Do(t.Context(), "k", nil); err == nil || err.Error() != `locker: do "k": the work is nil` {
+	if err := c.Do(t.Context(), "k", nil); err == nil || err.Error() != `locker: do "k": the work function is nil` {
 		t.Error(err)
 	}
 	equal(t, "requests", len(s.calls), 0)

@@ -27,7 +27,7 @@ func (c *Client) DoAll(ctx context.Context, keys []string, work func(ctx context
 	switch {
 	case err != nil:
 	case work == nil:
-		err = errors.New("the work is nil")
+		err = errors.New("the work function is nil")
 	case len(keys) == 0 || len(keys) > MaxKeys:
 		err = fmt.Errorf("got %d keys: the limit is 1 to %d", len(keys), MaxKeys)
 	default:
@@ -122,7 +122,7 @@ func (set *lockSet) end(release func(i int, l *Lock)) {
 
 // run runs work, releases the locks, and compensates if any was lost.
 func (set *lockSet) run(ctx context.Context, work func(context.Context, map[string]*Lock) error) (err error) {
-	defer func() { // also when the work panics
+	defer func() { // runs even if work panics
 		losses := make([]*LostError, len(set.locks))
 		set.end(func(i int, l *Lock) { losses[i] = l.finish(ctx) })
 		first := -1

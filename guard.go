@@ -2,8 +2,9 @@ package locker
 
 import "sync"
 
-// Guard makes something in this process's memory refuse writes under old fencing tokens. Backends have guards of their own
-// for what their servers store. The zero value is ready; it is safe for concurrent use.
+// Guard protects a resource in this process from writes with stale fencing tokens. Backends provide
+// guards for the data on their servers. The zero value is ready to use, and a Guard is safe for
+// concurrent use.
 type Guard struct {
 	mu     sync.Mutex
 	newest map[string]*guarded
@@ -14,9 +15,11 @@ type guarded struct {
 	token uint64
 }
 
-// Do runs write if token is not older than the newest that was seen for key, and answers ErrStaleToken, without running it, if it
-// is. Writes of one key run one after the other, so none runs after a newer token was seen. The newest token is
-// remembered for ever, also if write fails; its error is returned.
+// Do calls write and returns its result, unless the Guard has seen a higher token for key. In that
+// case it returns an error matching [ErrStaleToken]. Calls for one key run one at a time.
+//
+// Do records the token even if write fails. A Guard never forgets a key, so its memory grows with
+// the number of keys.
 func (g *Guard) Do(key string, token uint64, write func() error) error {
 	g.mu.Lock()
 	if g.newest == nil {

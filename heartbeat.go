@@ -9,13 +9,11 @@ import (
 	"github.com/locker/locker/internal/clock"
 )
 
-// This file holds what a Lock does by itself while it is held: renew, retry, warn.
-
-// The most renewals of one lock that its heartbeat has under way at a time.
+// maxTries limits the automatic renewals that one lock has in flight.
 const maxTries = 8
 
-// step runs whenever the timer fires, on a goroutine of its own that ends with it: it decides what is due, sets
-// the timer for what is next, and makes one try to renew if that was it.
+// step runs in its own goroutine each time the lock's timer fires. It handles whatever is due
+// (expiry, cleanup, the warning or one renewal) and resets the timer.
 func (l *Lock) step() {
 	l.mu.Lock()
 	now := l.client.clock.Now()
@@ -34,13 +32,13 @@ func (l *Lock) step() {
 	}
 	renew := false
 	if l.renewsIn(now) <= 0 {
-		l.failing = l.failing || l.asked // that one should have been answered by now
+		l.failing = l.failing || l.asked // the previous renewal is overdue
 		l.asked = true
 		l.nextTry = now.Mono.Add(l.patience(now))
-		if renew = l.beats < maxTries; renew { // the program's own renewals do not count: they may end sooner
+		if renew = l.beats < maxTries; renew { // calls of Extend do not count: they may give up early
 			l.tries++
 			l.beats++
-			l.client.work.Add(1) // while the lock itself is counted
+			l.client.work.Add(1) // safe, because the lock itself is still counted
 		}
 	}
 	l.timer.Reset(l.untilNext(now))
@@ -48,20 +46,22 @@ func (l *Lock) step() {
 	l.mu.Unlock()
 	if renew {
 		defer l.client.work.Done()
-		_ = l.renew(ctx, true) // its outcome is in the lock
+		_ = l.renew(ctx, true) // renew records the result in l
 	}
 }
 
-// patience is how long a try may be unanswered before the next one begins. Towards the deadline they come closer to each other,
-// because an outage may end shortly before; and those that are left reach until then.
+// patience returns how long to wait for a reply before starting another renewal. The interval
+// shrinks toward the deadline, because an outage may end just before it, but stays long enough for
+// the remaining attempts to last until then.
 func (l *Lock) patience(now clock.Reading) time.Duration {
 	left := l.left(now)
 	return max(l.every()/8, min(l.every()/2, left/3), left/time.Duration(max(maxTries-l.beats, 1)))
 }
 
-// untilNext tells when step has something to do again.
+// untilNext returns the time until step must run again. Timers stop during a suspend, so it is at
+// most a third of the TTL.
 func (l *Lock) untilNext(now clock.Reading) time.Duration {
-	next := min(l.left(now), l.renewsIn(now), l.warnsIn(now), l.lease.TTL/3) // timers stand still in a suspend: look now and then
+	next := min(l.left(now), l.renewsIn(now), l.warnsIn(now), l.lease.TTL/3)
 	if l.settings.maxHold > 0 {
 		next = min(next, l.settings.maxHold-l.held(now))
 	}
@@ -84,8 +84,9 @@ func (l *Lock) warnsIn(now clock.Reading) time.Duration {
 	return l.left(now) - l.settings.warnBefore
 }
 
-// renew makes one try, which the caller has counted in tries. Tries overlap rather than cut each other off: each may be
-// answered until the deadline that stood when it began, and counts from its own send.
+// renew makes one renewal attempt, which the caller has counted in l.tries. A new attempt does not
+// cancel earlier ones. Each may succeed until the deadline in force when it began, and extends the
+// lease from the time it was sent.
 func (l *Lock) renew(ctx context.Context, beat bool) error {
 	l.mu.Lock()
 	lease, deadline := l.lease, l.deadline
@@ -95,7 +96,7 @@ func (l *Lock) renew(ctx context.Context, beat bool) error {
 	fresh, err := l.client.locker.Extend(ctx, lease)
 	after := l.client.clock.Now()
 	if err == nil {
-		err = ctx.Err() // a server may answer at the very moment of expiry: what comes later than that does not count
+		err = ctx.Err() // ignore a reply that arrives after the deadline
 	}
 	over := ctx.Err() != nil
 	canceled := errors.Is(ctx.Err(), context.Canceled)
@@ -116,8 +117,8 @@ func (l *Lock) renew(ctx context.Context, beat bool) error {
 	return err
 }
 
-// renewed takes in how a try has ended. It answers the error for whoever asked for the renewal, and whether the server or the
-// way there has failed.
+// renewed records the result of a renewal. It returns the error for the caller, and reports whether
+// the server or the network failed.
 func (l *Lock) renewed(fresh Lease, err error, over bool, before, after clock.Reading) (_ error, failed bool) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -127,7 +128,7 @@ func (l *Lock) renewed(fresh Lease, err error, over bool, before, after clock.Re
 		l.idle = nil
 	}
 	if end := l.check(after); end != nil {
-		return end, false // also when the answer was good: it came after the trust had run out
+		return end, false // even a successful renewal cannot revive an ended lock
 	}
 	switch {
 	case errors.Is(err, ErrLost):
@@ -142,8 +143,9 @@ func (l *Lock) renewed(fresh Lease, err error, over bool, before, after clock.Re
 			return end, false
 		}
 	case err == nil, over, before.Mono.Before(l.lease.Start):
-		// The caller gave up, or a later try has renewed meanwhile: this one says nothing of the server. But where too many
-		// hung, the next try was put off until they would be over.
+		// The caller gave up or a later attempt succeeded, so this result says nothing about the
+		// server. It does make room for an attempt that was postponed because too many were in
+		// flight.
 		if next := after.Mono.Add(l.patience(after)); l.asked && next.Before(l.nextTry) {
 			l.nextTry = next
 		}
@@ -165,7 +167,8 @@ func (l *Lock) renewalsFail() bool {
 	return l.failing
 }
 
-// backoff doubles from least to most, and takes a random part of it, so that many who failed together do not come back together.
+// backoff returns a delay that doubles with each failure from least to most, with 50% jitter so
+// that clients do not retry in step.
 func backoff(least, most time.Duration, failures int) time.Duration {
 	d := min(least<<min(failures, 8), most)
 	return d/2 + rand.N(d+1)

@@ -10,23 +10,24 @@ import (
 	"github.com/locker/locker/internal/clock"
 )
 
-// Lock is one held lock. It is trusted until its deadline, which every renewal moves; it ends when it is lost or released. A
-// Lock that is held costs a timer, but no goroutine. It is safe for concurrent use.
+// Lock is an acquired lock. It is valid until its deadline, which each renewal moves forward, and
+// it ends when it is released or lost. A held Lock uses a timer but no goroutine. It is safe for
+// concurrent use.
 type Lock struct {
 	client   *Client
 	settings *settings
-	ctx      context.Context // ends with the lock, and carries why
+	ctx      context.Context // canceled when the lock ends, with the cause
 	key      string          // as the caller named it, without a slot
 	slot     int
 
 	mu       sync.Mutex
-	lease    Lease         // the newest; Key, ID, Holder and Token never change once it is granted
+	lease    Lease         // the latest; Key, ID, Holder and Token are fixed after the grant
 	from     clock.Reading // read just before the call that lease.Start belongs to
 	granted  clock.Reading // the same for the first lease
 	acquired time.Time     // when the grant arrived
 	deadline time.Time
-	end      error // nil while the lock is trusted, then *LostError or ErrReleased
-	turn     bool  // whether the key's turn in this process is ours to pass on
+	end      error // nil while the lock is valid, then *LostError or ErrReleased
+	turn     bool  // the lock has the key's turn in the Client's queue
 
 	renewals context.Context         // the heartbeat's context: ctx, until interrupt separates the two
 	cancel   context.CancelCauseFunc // cancels renewals
@@ -34,26 +35,26 @@ type Lock struct {
 	published  bool      // the caller has received the lock
 	lossReport sync.Once // see reportLoss
 
-	timer    *time.Timer   // runs step when there is something to decide
+	timer    *time.Timer   // runs step
 	nextTry  time.Time     // when to renew
-	asked    bool          // the heartbeat has asked since the last success
-	tries    int           // renewals under way
-	beats    int           // those of them that the heartbeat has begun
-	idle     chan struct{} // made when somebody waits for tries to be zero, closed then
-	failures int           // answered with an error since the last success
-	failing  bool          // a renewal has failed or is not answered in time
+	asked    bool          // a renewal has come due since the last success
+	tries    int           // renewals in flight
+	beats    int           // automatic renewals in flight
+	idle     chan struct{} // created by quiet; closed when tries reaches zero
+	failures int           // failed renewals since the last success
+	failing  bool          // a renewal has failed or is overdue
 	stray    bool          // a renewal got no reply, and may still reach the server
-	warned   bool          // in this lapse
+	warned   bool          // the warning has run since the last success
 
-	cleanAt  time.Time // when an ended lock is still to be released at the server
+	cleanAt  time.Time // when to release an ended lock at the server
 	cleaning bool
-	released chan struct{} // closed when Release knows its answer
-	answer   error         // of Release
+	released chan struct{} // closed when answer is set
+	answer   error         // the result of Release
 }
 
-var errSuspended = errors.New("the machine was suspended while the server was asked")
+var errSuspended = errors.New("the machine was suspended during the request")
 
-// newLock makes a Lock that is not granted yet.
+// newLock returns a Lock that has not been granted yet.
 func newLock(ctx context.Context, c *Client, s *settings, req Request, turn bool) *Lock {
 	l := &Lock{client: c, settings: s, turn: turn, lease: Lease{Key: req.Key, ID: req.ID, Holder: req.Holder}}
 	l.ctx, l.cancel = context.WithCancelCause(context.WithoutCancel(ctx))
@@ -61,22 +62,24 @@ func newLock(ctx context.Context, c *Client, s *settings, req Request, turn bool
 	return l
 }
 
-// margin is taken off each lease, for clocks that drift and timers that are late: the Redlock algorithm's figure
-// (https://redis.io/docs/latest/develop/clients/patterns/distributed-locks/), 1 % of the TTL and 2 ms.
+// margin returns the time deducted from each lease for clock drift and late timers. It is 1% of the
+// TTL plus 2 ms, as in Redlock
+// (https://redis.io/docs/latest/develop/clients/patterns/distributed-locks/).
 func margin(ttl time.Duration) time.Duration { return ttl/100 + 2*time.Millisecond }
 
-// grant begins the life of the lock, or says why it cannot begin.
+// grant activates the lock with its first lease. It fails if the lease has already ended or the
+// Client is closed.
 func (l *Lock) grant(lease Lease, before, now clock.Reading) error {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if l.end != nil {
-		return unavailable(fmt.Errorf("taken away before the grant arrived: %v", l.end)) //nolint:errorlint // ErrLost is no answer to an acquire
+		return unavailable(fmt.Errorf("revoked before the grant arrived: %v", l.end)) //nolint:errorlint // Acquire never returns ErrLost
 	}
 	l.lease.Token, l.acquired = lease.Token, now.Mono
 	l.accept(lease, before, now)
 	l.granted = clock.Reading{Mono: l.lease.Start, Boot: before.Boot + l.lease.Start.Sub(before.Mono)}
 	if left := l.left(now); left <= 0 {
-		return unavailable(fmt.Errorf("granted too late: the answer took %v, and of a TTL of %v nothing was left to trust",
+		return unavailable(fmt.Errorf("granted too late: the reply took %v, which used up the TTL of %v",
 			now.Since(lease.Start, before).Round(time.Millisecond), lease.TTL))
 	}
 	if err := l.client.keep(l); err != nil {
@@ -89,14 +92,14 @@ func (l *Lock) grant(lease Lease, before, now clock.Reading) error {
 	return nil
 }
 
-// accept takes over what a renewal may change: Start, TTL and the backend's State.
+// accept records the fields that a renewal may change: Start, TTL and State.
 func (l *Lock) accept(lease Lease, before, now clock.Reading) {
 	if lease.Start.After(now.Mono) {
-		lease.Start = before.Mono // a backend that errs must not gain trust by it
+		lease.Start = before.Mono // a Start in the future must not lengthen the lease
 	}
 	l.lease.Start, l.lease.TTL, l.lease.State = lease.Start, lease.TTL, lease.State
 	if l.from.Mono.IsZero() || !lease.Start.Before(before.Mono) {
-		l.from = before // else the answer is to a request that was under way already: an earlier reading is the safe one
+		l.from = before // a request that was already in flight keeps the earlier, safe reading
 	}
 	l.deadline = lease.Start.Add(lease.TTL - l.margin())
 	l.nextTry = lease.Start.Add(l.every())
@@ -105,7 +108,7 @@ func (l *Lock) accept(lease Lease, before, now clock.Reading) {
 
 func (l *Lock) margin() time.Duration { return max(margin(l.lease.TTL), l.settings.margin) }
 
-// every is the heartbeat's period.
+// every returns the renewal interval.
 func (l *Lock) every() time.Duration {
 	if h := l.settings.heartbeat; h > 0 && h < l.lease.TTL {
 		return h
@@ -113,7 +116,7 @@ func (l *Lock) every() time.Duration {
 	return (l.lease.TTL - l.settings.margin) / 3
 }
 
-// left tells how long the lock can still be trusted.
+// left returns how much longer the lock is valid.
 func (l *Lock) left(now clock.Reading) time.Duration {
 	return l.lease.TTL - l.margin() - now.Since(l.lease.Start, l.from)
 }
@@ -121,16 +124,17 @@ func (l *Lock) left(now clock.Reading) time.Duration {
 // Key returns the lock's name. With [WithPermits] it is the key of the lock's slot.
 func (l *Lock) Key() string { return l.lease.Key }
 
-// Token returns the fencing token: greater than that of every earlier grant of the key, and the same for the whole life of
-// the Lock. Send it along with every write, to a resource that refuses tokens older than the newest it has seen.
+// Token returns the fencing token. It is greater than that of every earlier grant of the key, and
+// renewal does not change it. Send it with every write, so that the resource can reject tokens
+// lower than the highest it has seen.
 func (l *Lock) Token() uint64 { return l.lease.Token }
 
-// Deadline returns the moment until which the lock can be trusted if no further renewal succeeds. After the end of the
-// lock it keeps its last value.
+// Deadline returns the time until which the lock is valid if no further renewal succeeds. After the
+// lock ends, it keeps its last value.
 func (l *Lock) Deadline() time.Time {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	_ = l.check(l.client.clock.Now()) // a suspend has brought it nearer
+	_ = l.check(l.client.clock.Now()) // a suspend moves the deadline earlier
 	return l.deadline
 }
 
@@ -152,7 +156,8 @@ func (l *Lock) Err() error {
 // a timer, so after a suspend it can close up to a third of the TTL late. Err is correct at once.
 func (l *Lock) Done() <-chan struct{} { return l.ctx.Done() }
 
-// check ends the lock if its time is over, and returns how it ended.
+// check ends the lock if its deadline or maximum hold has passed, and returns l.end. The caller
+// holds l.mu.
 func (l *Lock) check(now clock.Reading) error {
 	if l.end == nil && now.Parted(l.from) {
 		if sooner := now.Mono.Add(l.left(now)); sooner.Before(l.deadline) {
@@ -169,11 +174,11 @@ func (l *Lock) check(now clock.Reading) error {
 	return l.end
 }
 
-// held tells for how long the lock has been held.
+// held returns how long the lock has been held.
 func (l *Lock) held(now clock.Reading) time.Duration { return now.Since(l.granted.Mono, l.granted) }
 
-// lose ends a trusted lock. Where the server still counts it as held it is not given up before the server's own time is over:
-// the work has just been told, and may need the moment.
+// lose ends a valid lock and schedules its cleanup. After an expiry or the maximum hold, the
+// cleanup waits for the end of the lease, which gives the work time to stop.
 func (l *Lock) lose(reason Reason, now clock.Reading) {
 	l.end = &LostError{Key: l.lease.Key, Token: l.lease.Token, Reason: reason}
 	l.cancel(l.end)
@@ -197,7 +202,7 @@ func (l *Lock) passTurn() {
 	}
 }
 
-// lostByBackend is the Request's Lost. It may come before the grant.
+// lostByBackend is the Request.Lost callback. It may be called before grant.
 func (l *Lock) lostByBackend(reason Reason) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -209,14 +214,15 @@ func (l *Lock) lostByBackend(reason Reason) {
 	case l.timer == nil:
 		l.end = &LostError{Key: l.lease.Key, Reason: reason}
 	default:
-		if now := l.client.clock.Now(); l.check(now) == nil { // else its time was over before, and that is the reason
+		if now := l.client.clock.Now(); l.check(now) == nil { // an earlier expiry takes precedence
 			l.lose(reason, now)
 		}
 	}
 }
 
-// Extend renews the lock now, in addition to the heartbeat. It answers nil, an error that matches ErrLost if the lock has
-// ended, or another error, which neither ends nor extends the lock: the deadline does.
+// Extend renews the lock now, in addition to any automatic renewal. If the lock was lost or
+// released, the error matches [ErrLost]. After any other error, the lock keeps its previous
+// deadline.
 func (l *Lock) Extend(ctx context.Context) error {
 	if err := ctx.Err(); err != nil {
 		return &Error{Op: "extend", Key: l.lease.Key, Err: err}
@@ -228,7 +234,7 @@ func (l *Lock) Extend(ctx context.Context) error {
 	l.mu.Unlock()
 	defer stop()
 	var err error
-	for range 2 { // once more after a suspend
+	for range 2 { // retry once after a suspend
 		l.mu.Lock()
 		if end := l.check(l.client.clock.Now()); end != nil {
 			l.mu.Unlock()
@@ -252,7 +258,7 @@ func (l *Lock) Extend(ctx context.Context) error {
 	return err
 }
 
-// ended makes ErrReleased match ErrLost, for those who ask for more than how the lock ended.
+// ended returns Extend's error for an ended lock. It makes ErrReleased match ErrLost too.
 func (l *Lock) ended(end error) error {
 	if errors.Is(end, ErrReleased) {
 		return fmt.Errorf("%w: %w", end, ErrLost)
@@ -260,7 +266,7 @@ func (l *Lock) ended(end error) error {
 	return end
 }
 
-// heldError tells others of this process that the lock is held.
+// heldError describes l to another caller in this process that wants its key.
 func (l *Lock) heldError() error {
 	l.mu.Lock()
 	defer l.mu.Unlock()

@@ -26,19 +26,19 @@ func TestValidate(t *testing.T) {
 		{"", func(r *locker.Request) { r.TTL = locker.MaxTTL }},
 		{"", func(r *locker.Request) { r.Holder = strings.Repeat("x", 1024) }},
 		{"the key is empty", func(r *locker.Request) { r.Key = "" }},
-		{"the key has 513 bytes: the most is 512", func(r *locker.Request) { r.Key = strings.Repeat("x", 513) }},
+		{"the key has 513 bytes: the limit is 512", func(r *locker.Request) { r.Key = strings.Repeat("x", 513) }},
 		{"the key is not valid UTF-8", func(r *locker.Request) { r.Key = "\xc3\x28" }},
 		{"the key contains a NUL byte", func(r *locker.Request) { r.Key = "a\x00" }},
-		{`the request's ID "" is not`, func(r *locker.Request) { r.ID = "" }},
-		{`the request's ID "a b" is not`, func(r *locker.Request) { r.ID = "a b" }},
-		{"the request's ID", func(r *locker.Request) { r.ID = "é" }},
-		{"the request's ID", func(r *locker.Request) { r.ID = "\x7f" }},
-		{"the request's ID", func(r *locker.Request) { r.ID = strings.Repeat("x", 37) }},
-		{"a TTL of 0s is too short: the least is 10ms", func(r *locker.Request) { r.TTL = 0 }},
+		{`invalid request ID ""`, func(r *locker.Request) { r.ID = "" }},
+		{`invalid request ID "a b"`, func(r *locker.Request) { r.ID = "a b" }},
+		{"invalid request ID", func(r *locker.Request) { r.ID = "é" }},
+		{"invalid request ID", func(r *locker.Request) { r.ID = "\x7f" }},
+		{"invalid request ID", func(r *locker.Request) { r.ID = strings.Repeat("x", 37) }},
+		{"a TTL of 0s is too short: the minimum is 10ms", func(r *locker.Request) { r.TTL = 0 }},
 		{"a TTL of -1s is too short", func(r *locker.Request) { r.TTL = -time.Second }},
 		{"is too long", func(r *locker.Request) { r.TTL = locker.MaxTTL + 1 }},
-		{"the holder's label has 1025 bytes: the most is 1024", func(r *locker.Request) { r.Holder = strings.Repeat("x", 1025) }},
-		{"the holder's label is not valid UTF-8", func(r *locker.Request) { r.Holder = "\xff" }},
+		{"the holder label has 1025 bytes: the limit is 1024", func(r *locker.Request) { r.Holder = strings.Repeat("x", 1025) }},
+		{"the holder label is not valid UTF-8", func(r *locker.Request) { r.Holder = "\xff" }},
 	} {
 		r := good
 		c.change(&r)
@@ -84,9 +84,9 @@ func TestErrors(t *testing.T) {
 		want string
 	}{
 		{&locker.HeldError{Key: "a"}, locker.ErrHeld, `locker: "a" is held by another`},
-		{&locker.HeldError{Key: "a", Remaining: 1500600 * time.Microsecond}, locker.ErrHeld, `locker: "a" is held by another for another 1.501s`},
+		{&locker.HeldError{Key: "a", Remaining: 1500600 * time.Microsecond}, locker.ErrHeld, `locker: "a" is held by another for another 1.501s unless renewed`},
 		{&locker.HeldError{Key: "a", Holder: "x\n"}, locker.ErrHeld, `locker: "a" is held by "x\n"`},
-		{&locker.HeldError{Key: "a", Holder: "x", Remaining: time.Second}, locker.ErrHeld, `locker: "a" is held by "x" for another 1s`},
+		{&locker.HeldError{Key: "a", Holder: "x", Remaining: time.Second}, locker.ErrHeld, `locker: "a" is held by "x" for another 1s unless renewed`},
 		{
 			&locker.LostError{Key: "a", Token: 7, Reason: locker.ReasonTaken}, locker.ErrLost,
 			`locker: lock "a" (token 7) lost: taken`,

@@ -10,14 +10,15 @@ import (
 	"unicode/utf8"
 )
 
-// Option sets how locks are taken and kept. Given to [New] or [Open] it is the default for all calls of the Client,
-// given to a call it holds for that call. A bad value is refused where it is given.
+// An Option configures how locks are acquired and held. Options passed to [New] or [Open] are the
+// Client's defaults, and options passed to a call override them. The function that receives an
+// invalid option returns an error.
 type Option interface {
 	DoOption
-	option() // keeps a DoOption from being one
+	option() // distinguishes an Option from a DoOption
 }
 
-// DoOption is an option of [Client.Do]; every Option is one too.
+// A DoOption configures [Client.Do], [Client.DoAll] or [Client.Lead]. Every [Option] is a DoOption.
 type DoOption interface {
 	apply(*settings) error
 }
@@ -26,11 +27,11 @@ type settings struct {
 	ttl            time.Duration
 	heartbeat      time.Duration // 0: a third of the granted TTL
 	noHeartbeat    bool
-	wait           time.Duration // 0: as long as ctx
+	wait           time.Duration // 0: until ctx is done
 	noWait         bool
 	holder         string
 	minHold        time.Duration
-	maxHold        time.Duration // 0: for ever
+	maxHold        time.Duration // 0: no limit
 	warnBefore     time.Duration
 	warn           func(*Lock)
 	releaseTimeout time.Duration
@@ -42,7 +43,6 @@ type settings struct {
 	compensate     func(context.Context, *LostError) error
 }
 
-// The defaults, and the bounds that are not options.
 const (
 	defaultTTL            = 15 * time.Second
 	defaultReleaseTimeout = 5 * time.Second
@@ -62,8 +62,8 @@ func defaultSettings() settings {
 	}
 }
 
-// with returns the settings changed by opts, a later one over an earlier of its kind. They are checked together, so that those
-// of different kinds may come in any order.
+// with returns s with opts applied in order, and does not modify s. It validates the combination
+// last, so that the order of different options does not matter.
 func with[O DoOption](s *settings, opts []O) (*settings, error) {
 	if len(opts) == 0 {
 		return s, nil
@@ -82,11 +82,11 @@ func with[O DoOption](s *settings, opts []O) (*settings, error) {
 	case s.margin > s.ttl-MinTTL:
 		return nil, fmt.Errorf("a margin of %v leaves no time to work in a TTL of %v: use a longer TTL", s.margin, s.ttl)
 	case !s.noHeartbeat && s.heartbeat >= valid:
-		return nil, fmt.Errorf("a heartbeat every %v does not keep a TTL of %v alive: make it a third of the TTL", s.heartbeat, s.ttl)
+		return nil, fmt.Errorf("a heartbeat every %v is too slow for a TTL of %v: use a third of the TTL", s.heartbeat, s.ttl)
 	case !s.noHeartbeat && s.heartbeat > 0 && s.heartbeat < time.Millisecond:
-		return nil, fmt.Errorf("a heartbeat every %v would keep the server busy with nothing else: make it a third of the TTL", s.heartbeat)
+		return nil, fmt.Errorf("a heartbeat every %v is too frequent: the minimum is 1ms", s.heartbeat)
 	case s.warn != nil && s.warnBefore >= valid:
-		return nil, fmt.Errorf("a warning %v before the end of a TTL of %v would come at once: make it shorter than the TTL", s.warnBefore, s.ttl)
+		return nil, fmt.Errorf("a warning %v before the deadline would fire at once with a TTL of %v: use a shorter duration", s.warnBefore, s.ttl)
 	case s.maxHold > 0 && s.minHold > s.maxHold:
 		return nil, fmt.Errorf("a minimum hold of %v is longer than the maximum hold of %v", s.minHold, s.maxHold)
 	}
@@ -122,25 +122,27 @@ func positive(name string, d time.Duration, set func(*settings)) Option {
 	})
 }
 
-// WithTTL sets how long the server keeps a lock whose holder is silent; the default is 15 s. A heartbeat extends it,
-// so the TTL is not how long the work may take but how long others wait for a dead holder. From [MinTTL] to [MaxTTL].
+// WithTTL sets how long the server keeps a lock that is not renewed, from [MinTTL] to [MaxTTL]. The
+// default is 15 seconds. Locks are renewed automatically, so the TTL does not limit the work. It
+// determines how long other clients wait after a holder dies.
 func WithTTL(ttl time.Duration) Option {
 	return option(func(s *settings) error {
 		if ttl < MinTTL || ttl > MaxTTL {
-			return fmt.Errorf("WithTTL(%v): a TTL is between %v and %v", ttl, MinTTL, MaxTTL)
+			return fmt.Errorf("WithTTL(%v): the TTL must be between %v and %v", ttl, MinTTL, MaxTTL)
 		}
 		s.ttl = ttl
 		return nil
 	})
 }
 
-// WithHeartbeat sets how often a held lock is extended; the default is a third of the TTL, or of what
-// [WithMargin] leaves of it.
+// WithHeartbeat sets the interval between renewals. The default is a third of the TTL, after
+// subtracting any margin set by [WithMargin].
 func WithHeartbeat(every time.Duration) Option {
 	return positive("WithHeartbeat", every, func(s *settings) { s.heartbeat, s.noHeartbeat = every, false })
 }
 
-// WithoutHeartbeat leaves the lock to end after its TTL unless [Lock.Extend] is called.
+// WithoutHeartbeat disables automatic renewal. The lock expires after its TTL unless [Lock.Extend]
+// is called.
 func WithoutHeartbeat() Option {
 	return option(func(s *settings) error { s.noHeartbeat = true; return nil })
 }
@@ -152,13 +154,15 @@ func WithWait(d time.Duration) Option {
 	return positive("WithWait", d, func(s *settings) { s.wait, s.noWait = d, false })
 }
 
-// WithNoWait asks once, and answers [ErrHeld] if somebody else holds the lock or waits for it. It may get the lock before a goroutine of the same
-// Client whose turn has just come.
+// WithNoWait makes a call try once, and fail with [ErrHeld] if the key has another holder or a
+// waiter. The call may overtake a goroutine of the same Client that has just reached the front of
+// the queue.
 func WithNoWait() Option {
 	return option(func(s *settings) error { s.noWait = true; return nil })
 }
 
-// WithHolder sets the label by which people see who holds a lock; the default names host and process.
+// WithHolder sets the label that identifies the holder in a [HeldError] and in [Client.Inspect].
+// The default is the host name and process ID.
 func WithHolder(label string) Option {
 	return option(func(s *settings) error {
 		if len(label) > MaxHolderLength || !utf8.ValidString(label) {
@@ -178,50 +182,57 @@ func WithMargin(d time.Duration) Option {
 	return positive("WithMargin", d, func(s *settings) { s.margin = d })
 }
 
-// WithMaxHold stops renewing a lock d after its grant, so that work that is stuck does not hold it for ever: the lock is
-// lost then with ReasonMaxHold, and the server frees it when the last renewal has run out.
+// WithMaxHold stops renewing a lock d after it was granted, so that stuck work cannot hold it
+// forever. The lock is then lost with [ReasonMaxHold], and the server frees it when its last lease
+// expires.
 func WithMaxHold(d time.Duration) Option {
 	return positive("WithMaxHold", d, func(s *settings) { s.maxHold = d })
 }
 
-// WithWarning calls warn, on a goroutine of its own, when renewals keep failing and the lock will be lost within this time.
-// It is called once per lapse: again only after a renewal has succeeded in between. Without a heartbeat it is called
-// as soon as no more than this time is left.
+// WithWarning calls warn in its own goroutine when renewals are failing and the lock's deadline is
+// no more than before away. It does not call warn again until a renewal has succeeded. With
+// [WithoutHeartbeat], it calls warn whenever the deadline comes that close.
 func WithWarning(before time.Duration, warn func(*Lock)) Option {
 	return option(func(s *settings) error {
 		if before <= 0 || warn == nil {
-			return fmt.Errorf("WithWarning(%v): it takes a duration greater than zero and a function", before)
+			return fmt.Errorf("WithWarning(%v): the duration must be greater than zero and the function must not be nil", before)
 		}
 		s.warnBefore, s.warn = before, warn
 		return nil
 	})
 }
 
-// WithReleaseTimeout bounds a release with all its tries, and each clean-up in the background; the default is 5 s.
+// WithReleaseTimeout limits the time for a release, including its retries, and for each background
+// cleanup. The default is 5 seconds.
 func WithReleaseTimeout(d time.Duration) Option {
 	return positive("WithReleaseTimeout", d, func(s *settings) { s.releaseTimeout = d })
 }
 
-// WithLogger sets the logger for lost locks, failed renewals and clean-ups, releases with an unknown
+// WithLogger sets the logger for lost locks, failed renewals and cleanups, releases with an unknown
 // outcome, and the backend's warnings. By default nothing is logged.
 func WithLogger(l *slog.Logger) Option {
 	return option(func(s *settings) error {
 		if l == nil {
-			return errors.New("WithLogger(nil): leave the option out to log nothing")
+			return errors.New("WithLogger(nil): omit the option to log nothing")
 		}
 		s.logger = l
 		return nil
 	})
 }
 
-// WithCompensation sets what [Client.Do] runs, once, after the work has returned and if the lock was lost, also if the work has
-// succeeded: the program's own undo. It does not hold the lock: others may be working on the same thing, so it undoes only what was done
-// under the token of lost. If the process dies it does not run; the program's own records tell then what to undo. Its ctx has the values
-// of Do's, is alive whatever ended the work, and ends after a minute.
+// WithCompensation sets a function that undoes the work if the lock was lost. [Client.Do] calls it
+// once after the work returns, even if the work succeeded.
+//
+// The function runs without the lock, and another holder may already be working. It should undo
+// only what was done under lost.Token. It does not run if the process dies, so recovery from a
+// crash needs the application's own records.
+//
+// Its context has the values of Do's context, is not canceled with it, and times out after one
+// minute.
 func WithCompensation(undo func(ctx context.Context, lost *LostError) error) DoOption {
 	return doOption(func(s *settings) error {
 		if undo == nil {
-			return errors.New("WithCompensation(nil): leave the option out to run nothing")
+			return errors.New("WithCompensation(nil): omit the option to run nothing")
 		}
 		s.compensate = undo
 		return nil

@@ -18,17 +18,17 @@ func TestBadOptions(t *testing.T) {
 		want string // in the message
 		opts []locker.Option
 	}{
-		{"WithTTL(0s): a TTL is between 10ms and", options(locker.WithTTL(0))},
+		{"WithTTL(0s): the TTL must be between 10ms and", options(locker.WithTTL(0))},
 		{"WithTTL(-1s)", options(locker.WithTTL(-time.Second))},
 		{"WithTTL(9.999999ms)", options(locker.WithTTL(locker.MinTTL - 1))},
 		{"WithTTL(2562047h47m16.854775807s)", options(locker.WithTTL(math.MaxInt64))},
-		{"a TTL is between", options(locker.WithTTL(locker.MaxTTL + 1))},
+		{"the TTL must be between", options(locker.WithTTL(locker.MaxTTL + 1))},
 		{"WithHeartbeat(0s): the duration must be greater than zero", options(locker.WithHeartbeat(0))},
 		{"WithHeartbeat(-1ns)", options(locker.WithHeartbeat(-1))},
-		{"a heartbeat every 5ns would keep the server busy", options(locker.WithHeartbeat(5))},
-		{"a heartbeat every 9s does not keep a TTL of 9s alive", options(locker.WithHeartbeat(ttl))},
+		{"a heartbeat every 5ns is too frequent", options(locker.WithHeartbeat(5))},
+		{"a heartbeat every 9s is too slow for a TTL of 9s", options(locker.WithHeartbeat(ttl))},
 		{"a heartbeat every 8.908s", options(locker.WithHeartbeat(trust))},
-		{"a heartbeat every 2s does not keep a TTL of 1s alive", options(locker.WithHeartbeat(2*time.Second), locker.WithTTL(time.Second))},
+		{"a heartbeat every 2s is too slow for a TTL of 1s", options(locker.WithHeartbeat(2*time.Second), locker.WithTTL(time.Second))},
 		{"a heartbeat every 2s", options(locker.WithTTL(time.Second), locker.WithHeartbeat(2*time.Second))},
 		{"WithWait(0s)", options(locker.WithWait(0))},
 		{"WithWait(-1s)", options(locker.WithWait(-time.Second))},
@@ -42,12 +42,12 @@ func TestBadOptions(t *testing.T) {
 		{"WithConnectWait(0s)", options(locker.WithConnectWait(0))},
 		{"a minimum hold of 3s is longer than the maximum hold of 2s", options(locker.WithMinHold(3*time.Second), locker.WithMaxHold(2*time.Second))},
 		{"WithReleaseTimeout(0s)", options(locker.WithReleaseTimeout(0))},
-		{"WithWarning(0s): it takes a duration greater than zero and a function", options(locker.WithWarning(0, warn))},
+		{"WithWarning(0s): the duration must be greater than zero and the function must not be nil", options(locker.WithWarning(0, warn))},
 		{"WithWarning(1s)", options(locker.WithWarning(time.Second, nil))},
-		{"a warning 9s before the end of a TTL of 9s would come at once", options(locker.WithWarning(ttl, warn))},
+		{"a warning 9s before the deadline would fire at once with a TTL of 9s", options(locker.WithWarning(ttl, warn))},
 		{"WithHolder: the label must be UTF-8 of at most 1024 bytes", options(locker.WithHolder(strings.Repeat("x", 1025)))},
 		{"WithHolder", options(locker.WithHolder("\xff"))},
-		{"WithLogger(nil): leave the option out", options(locker.WithLogger(nil))},
+		{"WithLogger(nil): omit the option", options(locker.WithLogger(nil))},
 		{"option 2 is nil", options(locker.WithNoWait(), nil)},
 	} {
 		s, client := setup(t)
@@ -80,7 +80,7 @@ func TestBadOptions(t *testing.T) {
 	}
 	_, client := setup(t)
 	err := client.Do(t.Context(), "k", func(context.Context, *locker.Lock) error { return nil }, locker.WithCompensation(nil))
-	if err == nil || !strings.Contains(err.Error(), "WithCompensation(nil): leave the option out") {
+	if err == nil || !strings.Contains(err.Error(), "WithCompensation(nil): omit the option") {
 		t.Error(err)
 	}
 }

@@ -6,8 +6,8 @@ import (
 	"sync"
 )
 
-// queue lets one goroutine of a Client at a time ask the server for a key. The others wait here, in the order in which they
-// came, and cost the server nothing.
+// queue lets one goroutine of a Client at a time request or hold a key. That goroutine has the
+// key's turn. The others wait here in FIFO order, and put no load on the server.
 type queue struct {
 	mu    sync.Mutex
 	lines map[string]*line // only keys whose turn is taken
@@ -15,15 +15,16 @@ type queue struct {
 
 type line struct {
 	waiting list.List // of *place
-	holder  *Lock     // set while the turn is a lock that is held
+	holder  *Lock     // the lock that has the turn; nil until it is granted
 }
 
 type place struct {
 	called chan struct{} // closed when the wait is over
-	turn   bool          // it was passed to this place; else the line has dispersed
+	turn   bool          // the waiter received the turn; false after disperse
 }
 
-// take waits for the key's turn, or returns ctx's error without it. Without the turn and without an error everybody asks for himself.
+// take waits for the key's turn or until ctx is done. After disperse it returns false and no error,
+// and the caller proceeds without the turn.
 func (q *queue) take(ctx context.Context, key string) (turn bool, err error) {
 	q.mu.Lock()
 	l, taken := q.lines[key]
@@ -45,7 +46,7 @@ func (q *queue) take(ctx context.Context, key string) (turn bool, err error) {
 	defer q.mu.Unlock()
 	select {
 	case <-p.called:
-		if p.turn { // passed to us meanwhile: on to the next
+		if p.turn { // the turn arrived together with the cancellation
 			q.passLocked(key)
 		}
 	default:
@@ -54,7 +55,8 @@ func (q *queue) take(ctx context.Context, key string) (turn bool, err error) {
 	return false, ctx.Err()
 }
 
-// try takes the key's turn if it is free, else it tells which lock has it: nil if somebody is still asking.
+// try takes the key's turn if it is free. Otherwise it returns the lock that has the turn, or nil
+// if that request is still pending.
 func (q *queue) try(key string) (taken bool, holder *Lock) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
@@ -72,14 +74,14 @@ func (q *queue) begin(key string) {
 	q.lines[key] = new(line)
 }
 
-// hold notes that the turn is l now, for try and holderOf.
+// hold records that l has its key's turn.
 func (q *queue) hold(l *Lock) {
 	q.mu.Lock()
 	q.lines[l.lease.Key].holder = l
 	q.mu.Unlock()
 }
 
-// holderOf tells which lock of this Client holds the key, or nil.
+// holderOf returns the lock that has the key's turn, or nil.
 func (q *queue) holderOf(key string) *Lock {
 	q.mu.Lock()
 	defer q.mu.Unlock()
@@ -89,7 +91,7 @@ func (q *queue) holderOf(key string) *Lock {
 	return nil
 }
 
-// pass gives the turn to the next in line.
+// pass hands the turn to the next waiter.
 func (q *queue) pass(key string) {
 	q.mu.Lock()
 	q.passLocked(key)
@@ -108,7 +110,8 @@ func (q *queue) passLocked(key string) {
 	delete(q.lines, key)
 }
 
-// disperse ends the turn and the line: the server has kept one waiting for nothing, and must not do it to one after the other.
+// disperse gives up the turn and wakes all waiters. It is used when the server hangs, so that they
+// time out in parallel instead of one after another.
 func (q *queue) disperse(key string) {
 	q.mu.Lock()
 	defer q.mu.Unlock()

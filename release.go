@@ -42,7 +42,7 @@ func (l *Lock) release(ctx context.Context, minHold time.Duration) error {
 		l.mu.Unlock()
 		<-l.released
 		return l.answer
-	default: // lost: the clean-up need not wait any longer
+	default: // lost: the work has stopped, so clean up now
 		l.cleanAt = now.Mono
 		l.timer.Reset(0)
 		l.mu.Unlock()
@@ -61,8 +61,8 @@ func (l *Lock) giveUp(ctx context.Context, minHold time.Duration) error {
 	if minHold > 0 && l.keepFor(bounded, minHold) {
 		return nil
 	}
-	// The next in this process asks meanwhile, so that a backend can send both requests together. Should the second
-	// overtake the first, it waits at the server.
+	// Let the next local waiter start now, so that the backend can pipeline its acquire with this
+	// release. If the acquire arrives first, it waits at the server.
 	l.mu.Lock()
 	l.passTurn()
 	l.mu.Unlock()
@@ -71,9 +71,9 @@ func (l *Lock) giveUp(ctx context.Context, minHold time.Duration) error {
 	return l.releaseAnswer(err)
 }
 
-// errOverdue is the outcome of a release that came, or was answered, when the lock's time was over. The work had ended before: that the lock is
-// not held any more by then does not make it a loss.
-var errOverdue = errors.New("the server has answered after the lock's deadline, and that the lock is not held any more: it has ended by itself, unless it was taken away before")
+// errOverdue is the result of a release that began while the lock was valid, but found it gone
+// after the deadline. That is not a loss, because the work had already finished.
+var errOverdue = errors.New("the reply arrived after the lock's deadline, and the lock had expired or been revoked")
 
 func (l *Lock) releaseAnswer(err error) error {
 	if !errors.Is(err, ErrLost) {
@@ -87,7 +87,7 @@ func (l *Lock) releaseAnswer(err error) error {
 	return &LostError{Key: l.lease.Key, Token: l.lease.Token, Reason: ReasonTaken}
 }
 
-// quiet waits for renewals under way; the end of the lock's context has ended them.
+// quiet waits for renewals in flight to return. Their context has already been canceled.
 func (l *Lock) quiet(ctx context.Context) error {
 	l.mu.Lock()
 	if l.tries == 0 {
@@ -103,11 +103,11 @@ func (l *Lock) quiet(ctx context.Context) error {
 	case <-idle:
 		return nil
 	case <-ctx.Done():
-		return fmt.Errorf("a renewal did not end with its context: %w", ctx.Err())
+		return fmt.Errorf("a canceled renewal did not return: %w", ctx.Err())
 	}
 }
 
-// cleanUp releases a lock at the server that has ended for its holder already.
+// cleanUp releases an ended lock at the server.
 func (l *Lock) cleanUp() {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(l.ctx), l.settings.releaseTimeout)
 	defer cancel()
@@ -117,14 +117,14 @@ func (l *Lock) cleanUp() {
 	}
 	switch {
 	case err != nil && !errors.Is(err, ErrLost):
-		l.settings.logger.DebugContext(ctx, "clean-up of an ended lock failed", "key", l.lease.Key, "token", l.lease.Token, "error", err)
+		l.settings.logger.DebugContext(ctx, "cleanup of an ended lock failed", "key", l.lease.Key, "token", l.lease.Token, "error", err)
 	case err != nil && errors.Is(l.Err(), ErrReleased) && l.left(l.client.clock.Now()) > 0:
-		l.settings.logger.WarnContext(ctx, "the lock had been taken away before its release reached the server", "key", l.lease.Key, "token", l.lease.Token)
+		l.settings.logger.WarnContext(ctx, "lock revoked before its release reached the server", "key", l.lease.Key, "token", l.lease.Token)
 	}
 	l.gone()
 }
 
-// gone ends the lock's life in the Client.
+// gone passes on the key's turn and removes the lock from the Client.
 func (l *Lock) gone() {
 	l.mu.Lock()
 	l.passTurn()
@@ -132,8 +132,8 @@ func (l *Lock) gone() {
 	l.client.drop(l)
 }
 
-// release asks until the server has answered or ctx, which has a deadline, is over. ErrLost is a loss only as the first
-// answer: after a try with an unknown outcome it says that this try has released the lock.
+// release retries until the server replies or ctx's deadline is reached. ErrLost counts as a loss
+// only on the first attempt. On a retry, it is taken to mean that an earlier attempt succeeded.
 func (c *Client) release(ctx context.Context, lease Lease, s *settings) error {
 	over, _ := ctx.Deadline()
 	for try := 0; ; try++ {
@@ -144,7 +144,7 @@ func (c *Client) release(ctx context.Context, lease Lease, s *settings) error {
 		case err == nil:
 			return nil
 		case try > 0 && errors.Is(err, ErrLost):
-			s.logger.InfoContext(ctx, "a release was answered only when repeated, and then that the lock is not held: the first try has released it",
+			s.logger.InfoContext(ctx, "retried release found the lock gone; assuming that an earlier attempt released it",
 				"key", lease.Key, "token", lease.Token)
 			return nil
 		case errors.Is(err, ErrLost), errors.Is(err, ErrClosed), errors.Is(err, errors.ErrUnsupported):

@@ -264,7 +264,7 @@ func TestMinHoldLogsALateLoss(t *testing.T) {
 		for _, told := range []struct {
 			answer fate
 			want   string
-		}{{delivered, ""}, {answers(locker.ErrLost), "taken away"}} {
+		}{{delivered, ""}, {answers(locker.ErrLost), "revoked"}} {
 			s.on("release", always(told.answer))
 			if err := acquire(t, c).Release(t.Context()); err != nil {
 				t.Fatal(err)

@@ -95,7 +95,7 @@ func (l *Lock) close() {
 		l.lose(ReasonClosed, now)
 	case l.inMinHold():
 		l.leaveToServer()
-	case l.cleanAt.IsZero() || l.cleaning: // a release or clean-up is in progress
+	case l.cleanAt.IsZero() || l.cleaning: // a release or cleanup is in progress
 	default:
 		l.cleanAt = now.Mono
 		l.timer.Reset(0)

@@ -1,0 +1,94 @@
+package locker
+
+import (
+	"context"
+	"fmt"
+	"iter"
+	"time"
+)
+
+// As returns the first Locker of type T among l and the Lockers that it wraps, and reports whether
+// it found one. T is usually [Inspector], [Lister], [Breaker], [Reviewer] or a backend's own type.
+func As[T any](l Locker) (T, bool) {
+	for l != nil {
+		if t, ok := l.(T); ok {
+			return t, true
+		}
+		w, ok := l.(interface{ Unwrap() Locker })
+		if !ok {
+			break
+		}
+		l = w.Unwrap()
+	}
+	var none T
+	return none, false
+}
+
+// Holding describes the current holder of a key. Token is zero if the key is free.
+type Holding struct {
+	Key, ID, Holder string // ID is "" if unknown; Holder is "" without Capabilities.Labels
+	Token           uint64
+	Since           time.Time     // time of the grant by the server's clock; zero if unknown
+	Remaining       time.Duration // time until the lease expires unless renewed; 0 if unknown
+	Waiters         int           // number of waiters queued at the server; -1 if unknown
+}
+
+// Inspector is an optional interface for a [Locker] that can report who holds a key.
+// [Client.Inspect] uses it.
+type Inspector interface {
+	// Inspect returns the holder of key. For a free key it returns a Holding with a zero Token and
+	// no error.
+	Inspect(ctx context.Context, key string) (Holding, error)
+}
+
+// Lister is an optional interface for a [Locker] that can list held keys. Find it with [As].
+type Lister interface {
+	// List yields, at least once and in no particular order, every key that is held throughout the
+	// iteration. It may also yield keys that are acquired or released meanwhile. It stops after an
+	// error.
+	List(ctx context.Context) iter.Seq2[Holding, error]
+}
+
+// Breaker is an optional interface for a [Locker] that can revoke a lock. Find it with [As].
+type Breaker interface {
+	// Break frees held.Key if the grant with held.Token still holds it, and returns ErrLost
+	// otherwise. The holder learns of the loss at once with Capabilities.ReportsLoss, and otherwise
+	// at its next renewal.
+	Break(ctx context.Context, held Holding) error
+}
+
+// Reviewer is an optional interface for a [Locker] that can examine its server's configuration.
+// Find it with [As].
+type Reviewer interface {
+	// Review reports on the server settings that affect locks. It changes none of them.
+	// A setting that the server does not reveal is a finding, not an error.
+	Review(ctx context.Context) ([]Finding, error)
+}
+
+// Finding is one result of a configuration review.
+type Finding struct {
+	// Topic is one word, such as "eviction", "persistence", "replicas", "pooler" or "permissions".
+	Topic    string
+	Severity Severity
+	// Message names the setting, its effect on locks and, if needed, what to change.
+	Message string
+}
+
+// Severity ranks a [Finding].
+type Severity uint8
+
+// The severities, from least to most serious.
+const (
+	SeverityOK      Severity = iota // nothing needs to change
+	SeverityWarning                 // a fault, such as a restart, weakens a guarantee
+	SeverityUnsafe                  // a lock can be granted twice in normal operation
+)
+
+// String returns "ok", "warning" or "unsafe".
+func (s Severity) String() string {
+	names := [...]string{"ok", "warning", "unsafe"}
+	if int(s) < len(names) {
+		return names[s]
+	}
+	return fmt.Sprintf("Severity(%d)", uint8(s))
+}

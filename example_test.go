@@ -58,7 +58,7 @@ func ExampleNew() {
 	_, err = locker.New(membackend.New(), locker.WithTTL(time.Second), locker.WithHeartbeat(time.Second))
 	fmt.Println(err)
 	// Output:
-	// locker: open: a heartbeat every 1s does not keep a TTL of 1s alive: make it a third of the TTL
+	// locker: open: a heartbeat every 1s is too slow for a TTL of 1s: use a third of the TTL
 }
 
 func ExampleOpen() {
@@ -337,7 +337,7 @@ func ExampleGuard_Do() {
 
 func ExampleRequest_Validate() {
 	fmt.Println(locker.Request{Key: "k", ID: "1", TTL: time.Millisecond}.Validate())
-	// Output: a TTL of 1ms is too short: the least is 10ms
+	// Output: a TTL of 1ms is too short: the minimum is 10ms
 }
 
 func ExampleCapabilities() {

@@ -44,6 +44,8 @@ var importRules = map[string][]string{
 
 	"internal/backend": {".", "internal/clock"},
 
+	"internal/backend/pgurl": {".", "internal/backend/", "github.com/jackc/pgx/v5"},
+
 	"internal/compat": {
 		".", "filebackend", "redisbackend", "etcdbackend", "pgbackend",
 		"github.com/redis/go-redis/v9", "go.etcd.io/etcd/client/v3", "github.com/jackc/pgx/v5",

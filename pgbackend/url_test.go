@@ -80,14 +80,6 @@ func TestPGPORT(t *testing.T) {
 	wantError(t, err, "dialed h:6543")
 }
 
-func TestKeywordDSNKeepsPGUSER(t *testing.T) {
-	t.Setenv("PGUSER", "app")
-	_, err := locker.OpenLocker(t.Context(), "host=h password=secret", locker.Config{
-		Dial: func(context.Context, string, string) (net.Conn, error) { return nil, net.ErrClosed },
-	})
-	wantError(t, err, "user=app")
-}
-
 // An application's URL reaches the same locks, and cannot override the settings that they need.
 func TestApplicationURL(t *testing.T) {
 	t.Parallel()

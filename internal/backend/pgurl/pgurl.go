@@ -1,0 +1,112 @@
+// Package pgurl reads a PostgreSQL URL, in the same way for advisory locks and table locks.
+package pgurl
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"net/url"
+	"regexp"
+	"slices"
+	"strconv"
+	"strings"
+
+	"github.com/jackc/pgx/v5"
+	"github.com/jackc/pgx/v5/pgconn"
+	"github.com/jackc/pgx/v5/pgxpool"
+
+	"github.com/locker/locker"
+	"github.com/locker/locker/internal/backend/urlparam"
+)
+
+// ignored lists parameters of libpq and Prisma that pgx would send to the server as settings.
+// None of them affects locks.
+var ignored = []string{
+	"keepalives", "keepalives_idle", "keepalives_interval", "keepalives_count",
+	"fallback_application_name", "sslcompression",
+	"schema", "pgbouncer", "connection_limit", "pool_timeout",
+}
+
+// Config parses the backend's own parameters, leaves the rest of the URL to pgx, and applies cfg.Dial.
+func Config(cfg locker.Config, own urlparam.Set) (*pgx.ConnConfig, error) {
+	params := urlparam.Set{"gssencmode": checkGSSEncMode}
+	maps.Copy(params, own)
+	rest, err := params.Take(cfg.URL.Query())
+	if err != nil {
+		return nil, err
+	}
+	connString, err := connString(cfg.URL, rest)
+	if err != nil {
+		return nil, err
+	}
+	config, err := pgxpool.ParseConfig(connString)
+	if parseErr, ok := errors.AsType[*pgconn.ParseConfigError](err); ok {
+		parseErr.ConnString = "" // pgx redacts passwords only on a best-effort basis
+		err = errors.New(strings.TrimPrefix(parseErr.Error(), "cannot parse ``: "))
+	}
+	if err != nil {
+		return nil, fmt.Errorf("invalid connection settings: %w", err)
+	}
+	for _, param := range ignored {
+		delete(config.ConnConfig.RuntimeParams, param)
+	}
+	if cfg.Dial != nil {
+		config.ConnConfig.DialFunc = cfg.Dial
+		config.ConnConfig.LookupFunc = func(_ context.Context, host string) ([]string, error) {
+			return []string{host}, nil // the dialer resolves names
+		}
+	}
+	return config.ConnConfig, nil
+}
+
+// checkGSSEncMode accepts the modes that allow a connection without GSSAPI encryption, which pgx lacks.
+func checkGSSEncMode(mode string) error {
+	if mode != "disable" && mode != "prefer" {
+		return errors.New("must be disable or prefer")
+	}
+	return nil
+}
+
+// connString rebuilds the URL for pgx, with the given parameters.
+func connString(u *url.URL, params url.Values) (string, error) {
+	database := strings.Trim(u.Path, "/")
+	if _, tail, _ := strings.Cut(database, "&"); strings.Contains(tail, "=") {
+		return "", errors.New("the database name contains a parameter: start the parameters with ?")
+	}
+	if _, err := strconv.Atoi(params.Get("connect_timeout")); err != nil && params.Has("connect_timeout") {
+		return "", errors.New("URL parameter connect_timeout must be a whole number of seconds, such as 5")
+	}
+	if strings.Contains(u.Host+params.Get("host"), ",") && params.Get("target_session_attrs") == "" {
+		params.Set("target_session_attrs", "read-write")
+	}
+	host := u.Host
+	if strings.HasPrefix(host, ":") {
+		host = "localhost" + host
+	}
+	rebuilt := url.URL{
+		Scheme: "postgres", User: u.User, Host: host, Path: "/" + database,
+		RawQuery: strings.ReplaceAll(params.Encode(), "+", "%20"), // pgx takes "+" literally
+	}
+	return rebuilt.String(), nil
+}
+
+// rejectedName finds the parameter in an error of PostgreSQL or PgBouncer.
+var rejectedName = regexp.MustCompile(`"(.+)"|startup parameter: (.+)`)
+
+// Explain replaces the error for a URL parameter that the server does not know either.
+// It returns any other error unchanged.
+func Explain(err error, query url.Values, own urlparam.Set) error {
+	const undefinedObject, protocolViolation = "42704", "08P01"
+	pgErr, ok := errors.AsType[*pgconn.PgError](err)
+	if !ok || pgErr.Code != undefinedObject && pgErr.Code != protocolViolation {
+		return err
+	}
+	m := rejectedName.FindStringSubmatch(pgErr.Message)
+	if m == nil || !query.Has(m[1]+m[2]) {
+		return err
+	}
+	return fmt.Errorf("unsupported URL parameter %s (supported: %s, pgx's parameters, "+
+		"and settings that the server or pooler accepts)",
+		urlparam.Quote(query, m[1]+m[2]), strings.Join(slices.Sorted(maps.Keys(own)), ", "))
+}

@@ -158,7 +158,7 @@ type tired struct {
 
 func (t *tired) Extend(ctx context.Context, lease locker.Lease) (locker.Lease, error) {
 	if t.renewed.Swap(true) {
-		return lease, errors.New("too tired")
+		return lease, errors.New("injected renewal failure")
 	}
 	return t.Locker.Extend(ctx, lease)
 }

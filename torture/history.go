@@ -86,13 +86,13 @@ func (e event) String() string {
 	}
 	switch e.Kind {
 	case kindAcquired:
-		text += fmt.Sprintf(", asked for at %s, trusted until %s", seconds(e.Call), seconds(e.Until))
+		text += fmt.Sprintf(", requested at %s, valid until %s", seconds(e.Call), seconds(e.Until))
 	case kindBelieved:
-		text += ", until then; trusted until " + seconds(e.Until)
+		text += ", no longer in use; deadline " + seconds(e.Until)
 	case kindWrite:
 		text += fmt.Sprintf(", over version %d (guarded) and %d", e.Seen.Guarded, e.Seen.Plain)
 		if e.Refused {
-			text += ", refused by the guard"
+			text += ", rejected by the guard"
 		}
 	}
 	return strings.TrimSpace(text + " " + e.Text)

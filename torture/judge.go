@@ -127,7 +127,7 @@ const tardy = 100 * time.Millisecond
 func (j *judge) told(b *belief, e event) *violation {
 	stop, stopped := j.stops[e.Worker]
 	if late := e.At - e.Until - e.Slow; late > tardy && (!stopped || stop.to < e.Until || stop.from > e.At) {
-		v := about("late", b, b, "worker %d was told %v after the deadline that it has lost %s (token %d)", b.worker, late, b.key, b.token)
+		v := about("late", b, b, "worker %d learned %v after the deadline that it had lost %s (token %d)", b.worker, late, b.key, b.token)
 		v.To = e.At
 		return v
 	}
@@ -190,12 +190,12 @@ func (j *judge) acquired(e event) *violation {
 		}
 		ordered := early.from <= late.call || late.from < late.until && !j.evicted(late, late.call, late.from)
 		if early.token == late.token || ordered && early.token > late.token {
-			return about("token", early, late, "of %s worker %d got token %d, and later worker %d got token %d",
+			return about("token", early, late, "tokens of %s did not increase: worker %d got %d, then worker %d got %d",
 				b.key, early.worker, early.token, late.worker, late.token)
 		}
 	}
 	if b.token <= key.token {
-		return about("token", b, b, "of %s worker %d got token %d, long after somebody had got %d", b.key, b.worker, b.token, key.token)
+		return about("token", b, b, "tokens of %s did not increase: worker %d got %d long after %d was issued", b.key, b.worker, b.token, key.token)
 	}
 	key.recent = append(key.recent, b)
 	j.open[b.hold] = b
@@ -309,10 +309,10 @@ func (j *judge) ended(b *belief) *violation {
 		var v *violation
 		between := func(a, b *belief) bool { return b.over < a.wrote && a.wrote < b.wrote }
 		if overlap := min(early.to, late.to) - late.from; overlap > 0 {
-			v = about("overlap", early, late, "two believed to hold %s for %v: worker %d (token %d) until %s after the start, and worker %d (token %d) from %s on",
+			v = about("overlap", early, late, "%s had two holders for %v: worker %d (token %d) until %s, and worker %d (token %d) from %s",
 				b.key, overlap, early.worker, early.token, seconds(early.to), late.worker, late.token, seconds(late.from))
 		} else if a.sure && b.sure && (between(a, b) || between(b, a)) {
-			v = about("register", early, late, "workers %d (token %d) and %d (token %d) wrote to the register of %s under the lock, and one update is lost",
+			v = about("register", early, late, "workers %d (token %d) and %d (token %d) wrote to the register of %s under the lock, and one update was lost",
 				early.worker, early.token, late.worker, late.token, b.key)
 		}
 		first := early // that was granted: its answer may have come last
@@ -328,7 +328,7 @@ func (j *judge) ended(b *belief) *violation {
 		}
 	}
 	if b.refused && b.sure && !j.evicted(b, b.call, b.to) {
-		return about("guard", b, b, "the guard of %s refused worker %d (token %d), who held the lock", b.key, b.worker, b.token)
+		return about("guard", b, b, "the guard of %s rejected worker %d (token %d) while it held the lock", b.key, b.worker, b.token)
 	}
 	return nil
 }

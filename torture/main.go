@@ -1,20 +1,28 @@
-// Command torture runs many processes that use a few locks, for a given time, while a nemesis stops and kills the processes, pauses,
-// crashes and restarts the servers, and cuts, hangs, delays and resets the links. It judges what it sees:
+// Command torture stress-tests a backend. Several worker processes compete for a few locks while a
+// fault injector, the nemesis, pauses and kills workers, pauses, crashes and restarts servers, and
+// partitions, stalls, delays and resets connections. It runs only on Linux, and checks that:
 //
-//   - Of all processes at most one at a time believes to hold a lock, but for the evictions that Capabilities.EarlyFree names; and the work is
-//     told of a loss in time.
-//   - Tokens only grow, and behind a guard that checks them no write is lost.
-//   - Everybody gets every lock again soon after everything works again.
-//   - Nothing is left behind: no process, no connection, no goroutine, no lock.
+//   - At most one worker holds a valid lock on a key, except after a fault that the backend
+//     declares in Capabilities.EarlyFree.
+//   - A lost lock's context is canceled by its deadline.
+//   - Tokens increase, and no update to a fenced resource is lost.
+//   - Soon after the faults end, every worker and every key makes progress.
+//   - No process, connection, goroutine or lock is leaked.
 //
 // Usage:
 //
 //	go run ./torture [-url URL | -backend redis,etcd] [-time 20s] [-seed N]
 //
-// Without -url it starts servers of its own, and tortures them too; without -backend, all that it can start, at the same time. The
-// history of a run is a file with a line of JSON for each event, beside the logs of the servers; when a promise was broken the shortest
-// telling excerpt, the seed and a picture are shown. The exit code is 1 then, 64 for a wrong command line, 69 if a server cannot be used, 130 after
-// Ctrl-C or SIGTERM.
+// By default it starts private servers and tests all backends concurrently. With -url it uses an
+// existing server, and injects faults only into its own workers and their connections.
+//
+// Each run records a history, with one JSON event per line, next to the server logs. After a
+// violation, torture prints the relevant events, the path of an HTML timeline, and a command that
+// repeats the run. In a history, "told" marks when a worker learned of a loss, and "believed" when
+// it stopped relying on a lock.
+//
+// The exit code is 1 for a violation, 64 for a usage error, 69 if a server is unavailable, and 130
+// after SIGINT or SIGTERM.
 package main
 
 import (
@@ -35,7 +43,7 @@ import (
 	"time"
 )
 
-// The exit codes, as the command locker has them.
+// The exit codes match those of the locker command.
 const (
 	exitOK          = 0
 	exitViolation   = 1
@@ -55,20 +63,20 @@ func main() {
 	os.Exit(command(context.Background(), os.Args[1:], os.Stdout, os.Stderr))
 }
 
-// command is the program.
+// command runs the program and returns its exit code.
 func command(ctx context.Context, args []string, out, errs io.Writer) int {
 	var s settings
 	flags := flag.NewFlagSet("torture", flag.ContinueOnError)
 	flags.SetOutput(errs)
-	url := flags.String("url", "", "torture locks at this `URL`; its server itself is left alone")
-	names := flags.String("backend", "", "torture locks on servers of its own: some of "+backendNames()+"; all, if there is no -url")
-	flags.DurationVar(&s.Time, "time", 20*time.Second, "for how long")
-	flags.Uint64Var(&s.Seed, "seed", 0, "throws the dice for load and faults as in another run, though what they hit depends on the machine; 0 chooses one")
-	flags.IntVar(&s.Processes, "processes", 5, "how many processes use the locks")
-	flags.IntVar(&s.Keys, "keys", 3, "how many locks they use")
-	flags.DurationVar(&s.TTL, "ttl", time.Second, "the TTL of the locks; it is raised to the least of the backend")
-	flags.StringVar(&s.Broken, "broken", "", "break the locks on purpose, to see it found: "+brokenNames())
-	flags.StringVar(&s.Out, "out", "", "keep the histories and the servers' logs in this `folder`; by default they are kept only if a promise was broken")
+	url := flags.String("url", "", "test the existing server at this `URL`, without pausing or restarting it")
+	names := flags.String("backend", "", "comma-separated `list` of backends to test on private servers (default "+backendNames()+")")
+	flags.DurationVar(&s.Time, "time", 20*time.Second, "duration of the run")
+	flags.Uint64Var(&s.Seed, "seed", 0, "random seed for the load and the faults (0 picks one); timing still varies between runs")
+	flags.IntVar(&s.Processes, "processes", 5, "number of worker processes")
+	flags.IntVar(&s.Keys, "keys", 3, "number of keys")
+	flags.DurationVar(&s.TTL, "ttl", time.Second, "lock TTL, raised to the backend's minimum if necessary")
+	flags.StringVar(&s.Broken, "broken", "", "inject a `bug` to see how it is reported: "+brokenNames())
+	flags.StringVar(&s.Out, "out", "", "keep histories and server logs in this `directory` (default: only after a violation)")
 	switch err := flags.Parse(args); {
 	case errors.Is(err, flag.ErrHelp):
 		return exitOK
@@ -101,7 +109,7 @@ func command(ctx context.Context, args []string, out, errs io.Writer) int {
 			mu.Lock()
 			defer mu.Unlock()
 			if _, broken := errors.AsType[*violation](err); !broken && ctx.Err() != nil {
-				return // the signal says it
+				return // interrupted, not failed
 			}
 			if own := report(out, errs, b.name, s, r, err); own == exitViolation || code == exitOK {
 				code = own
@@ -121,25 +129,25 @@ func command(ctx context.Context, args []string, out, errs io.Writer) int {
 	return code
 }
 
-// choose finds what to torture, and says what is wrong with what was given.
+// choose validates the flags and returns the targets to test.
 func choose(args []string, url, names string, s *settings) (starts []starter, err error) {
 	switch {
 	case runtime.GOOS != "linux":
-		return nil, errors.New("this needs Linux, where all processes read one clock that counts suspend")
+		return nil, errors.New("Linux is required: workers must share a clock that includes suspended time")
 	case len(args) > 0:
-		return nil, fmt.Errorf("%q is no flag", args[0])
+		return nil, fmt.Errorf("unexpected argument %q", args[0])
 	case url != "" && names != "":
-		return nil, errors.New("give -url or -backend, not both")
+		return nil, errors.New("use -url or -backend, not both")
 	case s.Processes < 1 || s.Processes > 100:
-		return nil, errors.New("give 1 to 100 -processes")
+		return nil, errors.New("-processes must be between 1 and 100")
 	case s.Keys < 1 || s.Keys > 50*s.Processes:
-		return nil, fmt.Errorf("give 1 to %d -keys: after each heal every one of them must be had in time, and a process manages about 50", 50*s.Processes)
+		return nil, fmt.Errorf("-keys must be between 1 and %d (50 per process), so that all can be acquired between faults", 50*s.Processes)
 	case s.TTL < 100*time.Millisecond || s.TTL > time.Minute:
-		return nil, errors.New("give a -ttl between 100ms and 1m")
+		return nil, errors.New("-ttl must be between 100ms and 1m")
 	case s.Broken != "" && broken[s.Broken] == nil:
-		return nil, fmt.Errorf("-broken %s: known are %s", s.Broken, brokenNames())
+		return nil, fmt.Errorf("unknown -broken value %s (supported: %s)", s.Broken, brokenNames())
 	case strings.HasPrefix(url, "mem:"):
-		return nil, errors.New("locks at mem:// are within one process: there is nothing to torture")
+		return nil, errors.New("mem:// works only within one process: use file: or a server")
 	}
 	if s.Seed == 0 {
 		s.Seed = 1 + uint64(rand.Uint32())
@@ -152,7 +160,7 @@ func choose(args []string, url, names string, s *settings) (starts []starter, er
 	for name := range strings.SplitSeq(cmp.Or(names, backendNames()), ",") {
 		i := slices.IndexFunc(backends, func(b starter) bool { return b.name == name })
 		if i < 0 {
-			return nil, fmt.Errorf("-backend %q: known are %s", name, backendNames())
+			return nil, fmt.Errorf("unknown backend %q (supported: %s)", name, backendNames())
 		}
 		starts = append(starts, backends[i])
 	}

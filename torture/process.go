@@ -93,7 +93,7 @@ func (r *run) listen(p *process, out io.Reader) {
 		if err != nil || p.bye == nil {
 			r.end(&violation{
 				Kind: "crash", From: p.heard, To: end.At, Holds: []hold{{worker: p.worker, life: p.life}},
-				Text: fmt.Sprintf("worker %d has ended without being told to (%v): see %s", p.worker, p.cmd.ProcessState, r.stderr.Name()),
+				Text: fmt.Sprintf("worker %d exited unexpectedly (%v): see %s", p.worker, p.cmd.ProcessState, r.stderr.Name()),
 			})
 		}
 	}

@@ -12,7 +12,7 @@ import (
 	"time"
 )
 
-// report says how a run has ended, and returns the exit code.
+// report prints the result of a run and returns the exit code.
 func report(out, errs io.Writer, name string, s settings, r *run, err error) int {
 	v, broken := errors.AsType[*violation](err)
 	switch {
@@ -35,7 +35,7 @@ func report(out, errs io.Writer, name string, s settings, r *run, err error) int
 	telling := slices.DeleteFunc(slices.Clone(events), func(e event) bool { return !v.tells(e) })
 	const most = 25
 	if more := len(telling) - most; more > 0 {
-		fmt.Fprintf(out, "    … %d more before\n", more)
+		fmt.Fprintf(out, "    … %d earlier events\n", more)
 		telling = telling[more:]
 	}
 	for _, e := range telling {
@@ -45,19 +45,19 @@ func report(out, errs io.Writer, name string, s settings, r *run, err error) int
 	if err := draw(picture, v, r, events, telling); err != nil {
 		fmt.Fprintf(errs, "torture: %v\n", err)
 	}
-	fmt.Fprintf(out, "    history: %s\n    picture: %s\n    again:   %s\n", path, picture, r.again())
+	fmt.Fprintf(out, "    history:  %s\n    timeline: %s\n    rerun:    %s\n", path, picture, r.again())
 	return exitViolation
 }
 
-// summary is what was seen.
+// summary returns the run's statistics on one line.
 func (r *run) summary() string {
 	j := r.judge
 	var faults []string
 	for _, fault := range slices.Sorted(maps.Keys(r.faults)) {
 		faults = append(faults, fmt.Sprint(fault, " ", r.faults[fault]))
 	}
-	return fmt.Sprintf("%d locks, %d of them lost; faults: %s; after each of %d heals everybody had a lock within %v (%v is allowed); "+
-		"%d guarded writes, %d refused; %d unguarded ones overwrote others; %d overlaps by evictions; %v",
+	return fmt.Sprintf("%d locks, %d lost; faults: %s; %d recoveries, slowest %v (limit %v); "+
+		"%d fenced writes, %d rejected; %d unfenced overwrites; %d overlaps allowed by EarlyFree; %v",
 		j.locks, j.lost, cmp.Or(strings.Join(faults, ", "), "none"), r.heals, r.slowest.Round(time.Millisecond), r.bound,
 		j.writes, j.refused, j.overwritten, j.excused, now(r.epoch).Round(time.Second/10))
 }
@@ -74,13 +74,13 @@ func (r *run) again() string {
 	return fmt.Sprintf("go run ./torture %s -time %v -seed %d -processes %d -keys %d -ttl %v", what, r.Time, r.Seed, r.Processes, r.Keys, r.TTL)
 }
 
-// tells is true for an event without which a violation cannot be understood: what the locks did that it is about, and what their
-// workers and the servers suffered meanwhile.
+// tells reports whether e helps to explain v: it concerns one of v's locks, or is a concurrent
+// fault of their workers or the servers.
 func (v *violation) tells(e event) bool {
 	meanwhile := v.From <= e.At && e.At <= v.To
 	of := func(same func(hold) bool) bool { return slices.ContainsFunc(v.Holds, same) }
 	if v.Kind == "progress" && (e.Key == v.Key || workerName(e.Worker) == v.Key) && e.Kind != kindRenewed && e.Kind != kindLook && e.Kind != kindWrite {
-		return true // who had it, and what those were told who had not
+		return true // grants and failed attempts
 	}
 	switch e.Kind {
 	case kindAcquired, kindBelieved, kindReleased, kindTold:

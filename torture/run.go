@@ -73,7 +73,7 @@ func torture(ctx context.Context, s settings, t *target) (*run, error) {
 	}
 	r.bound = r.ttl + caps.Expiry + max(2*time.Second, caps.Fallback) + slack()
 	if least := r.bound + 2*r.ttl; r.Time < least {
-		return nil, fmt.Errorf("a -time of %v leaves none for faults at a TTL of %v: give %v at least", r.Time, r.ttl, least)
+		return nil, fmt.Errorf("-time %v is too short for a TTL of %v: use at least %v", r.Time, r.ttl, least)
 	}
 	r.judge = newJudge(caps, r.ttl, len(t.members) > 1, t.keeps)
 	if r.history, err = newHistory(filepath.Join(s.Out, t.name+".jsonl")); err != nil {
@@ -149,7 +149,7 @@ func (r *run) awaitProgress(ctx context.Context) error {
 		case late:
 			return &violation{
 				Kind: "progress", Key: who, From: since - r.ttl, To: now(r.epoch),
-				Text: fmt.Sprintf("everything works again since %s, and within %v there was no lock of %s", seconds(since), r.bound, who),
+				Text: fmt.Sprintf("the faults ended at %s, but no lock was granted within %v for %s", seconds(since), r.bound, who),
 			}
 		case who == "":
 			r.slowest = max(r.slowest, slowest)
@@ -181,17 +181,17 @@ func (r *run) sayGoodbye(ctx context.Context) error {
 			return context.Cause(ctx)
 		}
 		if bye := p.bye; bye != nil && bye.Key != "" {
-			kind, what := "progress", "cannot have"
+			kind, what := "progress", "cannot acquire"
 			if bye.Token != 0 {
-				kind, what = "renewal", "cannot keep"
+				kind, what = "renewal", "cannot renew"
 			}
 			return &violation{
 				Kind: kind, Key: bye.Key, From: r.goodbye - 2*r.ttl, To: now(r.epoch),
-				Text: fmt.Sprintf("everything works, and worker %d %s %s: %s", p.worker, what, bye.Key, bye.Text),
+				Text: fmt.Sprintf("no fault is active, but worker %d %s %s: %s", p.worker, what, bye.Key, bye.Text),
 			}
 		}
 		if bye := p.bye; bye != nil && (bye.Left != 0 || bye.Text != "") {
-			return r.leak("worker %d has closed everything, and %d connections are left, and goroutines: %s", p.worker, bye.Left, bye.Text)
+			return r.leak("after Close, worker %d still has %d connections and these goroutines: %s", p.worker, bye.Left, bye.Text)
 		}
 	}
 	return nil

@@ -63,7 +63,7 @@ func TestBroken(t *testing.T) {
 			if code := report(&out, &out, "file", s, r, err); code != exitViolation {
 				t.Errorf("exit code %d", code)
 			}
-			for _, want := range []string{"BROKEN (seed 1): " + v.Kind, "again:   go run ./torture -backend file -broken " + name, " worker "} {
+			for _, want := range []string{"BROKEN (seed 1): " + v.Kind, "rerun:    go run ./torture -backend file -broken " + name, " worker "} {
 				if !strings.Contains(out.String(), want) {
 					t.Errorf("the report does not say %q:\n%s", want, &out)
 				}
@@ -105,13 +105,13 @@ func TestCommand(t *testing.T) {
 		says string
 	}{
 		{[]string{"-speed", "9"}, exitUsage, "flag provided but not defined: -speed"},
-		{[]string{"redis"}, exitUsage, `"redis" is no flag`},
-		{[]string{"-backend", "oracle"}, exitUsage, `-backend "oracle": known are redis,redlock,etcd,postgres,file`},
-		{[]string{"-backend", "file", "-broken", "all"}, exitUsage, "known are choosy, double, kept, leaky, overdue, tired, token"},
+		{[]string{"redis"}, exitUsage, `unexpected argument "redis"`},
+		{[]string{"-backend", "oracle"}, exitUsage, `unknown backend "oracle" (supported: redis,redlock,etcd,postgres,file`},
+		{[]string{"-backend", "file", "-broken", "all"}, exitUsage, "supported: choosy, double, kept, leaky, overdue, tired, token"},
 		{[]string{"-url", "mem://x"}, exitUsage, "within one process"},
 		{[]string{"-url", "file:", "-backend", "file"}, exitUsage, "not both"},
 		{[]string{"-ttl", "1ms"}, exitUsage, "between 100ms and 1m"},
-		{[]string{"-time", "1s", "-backend", "file"}, exitUnavailable, "leaves none for faults at a TTL of 1s: give "},
+		{[]string{"-time", "1s", "-backend", "file"}, exitUnavailable, "too short for a TTL of 1s: use at least "},
 		{[]string{"-url", "oracle://x"}, exitUnavailable, `unknown scheme "oracle"`},
 		{[]string{"-url", "redis://:secret@127.0.0.1:1"}, exitUnavailable, "connection refused"},
 		{[]string{"-help"}, exitOK, "-seed"},

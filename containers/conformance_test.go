@@ -35,7 +35,7 @@ func TestRedis(t *testing.T) {
 
 func TestRedlock(t *testing.T) {
 	if testing.Short() {
-		t.Skip("five servers on one machine show the same")
+		t.Skip("skipped with -short: redisbackend tests this topology without containers")
 	}
 	conformance.Run(t, redistest.RedlockHarness(t, startRedlock(t, 5)))
 }
@@ -50,7 +50,7 @@ func TestSentinel(t *testing.T) {
 
 func TestCluster(t *testing.T) {
 	if testing.Short() {
-		t.Skip("six servers on one machine show the same")
+		t.Skip("skipped with -short: redisbackend tests this topology without containers")
 	}
 	conformance.Run(t, redistest.ClusterHarness(t, startCluster(t)))
 }
@@ -85,7 +85,7 @@ func TestRefused(t *testing.T) {
 		}
 		t.Run(v.name(), func(t *testing.T) {
 			if _, err := docker.ImageInspect(t.Context(), v.image()); err != nil {
-				t.Skipf("%s is not there (make images makes it)", v.image()) // no machine can be required to have what nobody should use
+				t.Skipf("image %s is missing: run make images", v.image()) // no machine can be required to have what nobody should use
 			}
 			start, oldest := startRedis, "6.2"
 			if v.server == "postgres" {

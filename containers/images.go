@@ -36,11 +36,11 @@ func makeImages(ctx context.Context, names []string) error {
 	}
 	for _, name := range names {
 		if v, ok := find(name); !ok || v.pull != "" {
-			return fmt.Errorf("no image %s is made: see versions.go", name)
+			return fmt.Errorf("no recipe for image %s: see versions.go", name)
 		}
 	}
 	if _, err := output(ctx, "docker", "version"); err != nil {
-		return fmt.Errorf("the images are for Docker: %w", err)
+		return fmt.Errorf("cannot use Docker: %w", err)
 	}
 	var errs []error
 	for _, v := range wanted { // the others are made although one cannot be had
@@ -61,7 +61,7 @@ func getUsual(ctx context.Context) error {
 			continue
 		}
 		if _, err := output(ctx, "docker", "pull", "--quiet", image.pull); err == nil {
-			say("%s is pulled", image.pull)
+			say("pulled %s", image.pull)
 			continue
 		}
 		if err := makeImages(ctx, []string{image.made}); err != nil {
@@ -80,7 +80,7 @@ func (v version) make(ctx context.Context) error {
 		return err
 	}
 	if made != "" {
-		say("%s is there", v.image())
+		say("%s is up to date", v.image())
 		return nil
 	}
 	old, err := output(ctx, "docker", "image", "ls", "-q", v.image())
@@ -112,7 +112,7 @@ func (v version) make(ctx context.Context) error {
 	if old != "" {
 		_, _ = output(ctx, "docker", "image", "rm", old) // it stays as long as a container is made of it
 	}
-	say("%s is made, in %v", v.image(), time.Since(began).Round(time.Second))
+	say("built %s in %v", v.image(), time.Since(began).Round(time.Second))
 	return nil
 }
 

@@ -1,9 +1,12 @@
-// Command containers makes images of servers, and runs the tests of this folder on them. The tests run locker's backends
-// on real servers in containers, in versions that no single machine has, and cut networks that only containers have.
+// Command containers builds server images and runs this directory's tests against them. Containers
+// let the tests cover many server versions and partition the network between servers. It needs
+// Docker.
 //
-//	go run . images [redis:7.0 …]     makes images where none can be pulled
-//	go run . images usual             pulls the images that the tests usually take, or makes theirs
-//	go run . matrix [redis:7.0 …]     runs the tests on each version, and writes docs/tested-versions.md
+//	go run . images [redis:7.0 ...]  build images from Debian packages and Go modules
+//	go run . images usual            pull the tests' default images, or build substitutes
+//	go run . matrix [redis:7.0 ...]  test each version and update docs/tested-versions.md
+//
+// The versions are listed in versions.go. The default is all of them.
 package main
 
 import (
@@ -36,7 +39,8 @@ func run(args []string) error {
 	return errors.New("usage: go run . images|matrix [version…]")
 }
 
-// onceOrphaned ends this program with the one that started it: go run and go test do not pass on a SIGTERM.
+// onceOrphaned calls end when the parent process exits, because go run and go test do not forward
+// SIGTERM.
 func onceOrphaned(end func()) {
 	for parent := os.Getppid(); os.Getppid() == parent; time.Sleep(time.Second) {
 	}

@@ -45,7 +45,7 @@ func imageOf(t testing.TB, server string) string {
 	}
 	defer provider.Close()
 	if err := provider.PullImage(t.Context(), images[0]); err != nil {
-		servertest.Skip(t, "containers", fmt.Sprintf("%s is not there and cannot be pulled (make images makes some): %v", images[0], err))
+		servertest.Skip(t, "containers", fmt.Sprintf("image %s is missing and cannot be pulled (try make images): %v", images[0], err))
 	}
 	return images[0]
 }

@@ -4,15 +4,20 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"log"
+	"os"
+	"os/exec"
+	"path/filepath"
 	"testing"
 	"time"
 
 	"github.com/locker/locker"
 	"github.com/locker/locker/conformance"
+	"github.com/locker/locker/filebackend"
 	"github.com/locker/locker/membackend"
 )
 
-// harness is that of the memory backend: each Locker is a client of one store.
+// harness returns a Harness for the memory backend. All of its Lockers share one store.
 func harness() conformance.Harness {
 	store := membackend.NewStore()
 	return conformance.Harness{
@@ -29,7 +34,7 @@ func ExampleRun() {
 	_ = testConformance
 }
 
-// A program checks the server that it is going to use.
+// Check runs the suite outside go test, for example to vet a server before using it.
 func ExampleCheck() {
 	var summary conformance.Summary
 	err := conformance.Check(context.Background(), harness(), func(r conformance.Result) {
@@ -60,7 +65,7 @@ func ExampleSummary() {
 	// unsafe: true
 }
 
-// Faults can be injected into a program's own tests, too.
+// A Network can also inject faults into an application's own tests.
 func ExampleNetwork() {
 	net := conformance.NewNetwork()
 	defer net.Close()
@@ -72,10 +77,41 @@ func ExampleNetwork() {
 	defer client.Close()
 	err = client.Do(context.Background(), "invoice/42", func(ctx context.Context, _ *locker.Lock) error {
 		net.Cut()
-		<-ctx.Done() // the work is told
+		<-ctx.Done() // renewal fails, so ctx is canceled
 		net.Heal()
 		return nil
 	})
 	fmt.Println("lost:", errors.Is(err, locker.ErrLost))
 	// Output: lost: true
+}
+
+// To let the suite pause and kill a holder, a program starts itself as a child that calls Serve.
+// In a test binary, make that call from TestMain.
+func ExampleServe() {
+	ctx := context.Background()
+	open := func(ctx context.Context, net *conformance.Network) (locker.Locker, error) {
+		backend, err := filebackend.New(ctx, filepath.Join(os.TempDir(), "conformance-example"))
+		if err != nil {
+			return nil, err
+		}
+		return net.Wrap(backend), nil
+	}
+	if os.Getenv("CONFORMANCE_CHILD") != "" {
+		if err := conformance.Serve(ctx, open); err != nil {
+			log.Fatal(err)
+		}
+		return
+	}
+
+	h := conformance.Harness{
+		Open: open,
+		Process: func(ctx context.Context) *exec.Cmd {
+			child := exec.CommandContext(ctx, os.Args[0])
+			child.Env = append(os.Environ(), "CONFORMANCE_CHILD=1")
+			return child
+		},
+	}
+	if err := conformance.Check(ctx, h, func(r conformance.Result) { fmt.Println(r.Row, r.Outcome) }); err != nil {
+		log.Fatal(err)
+	}
 }

@@ -195,7 +195,7 @@ func breaks(t *trial) {
 	if reason := t.endsBy(lock, told); reason != locker.ReasonTaken && reason != locker.ReasonDisconnected {
 		t.Errorf(Liveness, "the lock ended with reason %q after Break, want taken or disconnected", reason)
 	}
-	next := receive(t, granted, max(t.caps.Fallback+t.slack, t.freed()), "a waiter gets the key that was broken").lease
+	next := receive(t, granted, max(t.caps.Fallback+t.slack, t.freed()), "a waiter gets the key after Break").lease
 	if next.Token <= lock.Token() {
 		t.Errorf(Fencing, "token %d is not greater than the revoked token %d", next.Token, lock.Token())
 	}

@@ -31,9 +31,9 @@ var cleanupChecks = []check{
 		run:    cancelWaiting,
 	},
 	{
-		name:   "cancelled-before",
+		name:   "canceled-before",
 		clause: "A call whose context has already ended sends nothing.",
-		run:    cancelledBefore,
+		run:    canceledBefore,
 	},
 	{
 		name: "release-twice",
@@ -244,7 +244,7 @@ func (t *trial) cancelSecond(key string) (took time.Duration) {
 
 	began := time.Now()
 	cancels[1]()
-	o := receive(t, outcomes, t.TTL+t.slack, "a cancelled Acquire returns")
+	o := receive(t, outcomes, t.TTL+t.slack, "a canceled Acquire returns")
 	if took = time.Since(began); o.waiter != 1 || !errors.Is(o.err, context.Canceled) {
 		t.Fatalf(Liveness, "waiter 1 was canceled, but waiter %d returned %v", o.waiter, o.err)
 	}
@@ -256,7 +256,7 @@ func (t *trial) cancelSecond(key string) (took time.Duration) {
 	t.release(holder, held)
 	handover := t.TTL + t.caps.Fallback + t.slack
 	for _, next := range []int{0, 2} {
-		o := receive(t, outcomes, handover, fmt.Sprintf("waiter %d gets the lock, after waiter 1 was cancelled", next))
+		o := receive(t, outcomes, handover, fmt.Sprintf("waiter %d gets the lock, after waiter 1 was canceled", next))
 		if t.caps.Fair && o.waiter != next {
 			t.Errorf(Liveness, "waiter %d acquired the lock before waiter %d", o.waiter, next)
 		}
@@ -265,13 +265,13 @@ func (t *trial) cancelSecond(key string) (took time.Duration) {
 	return took
 }
 
-func cancelledBefore(t *trial) {
+func canceledBefore(t *trial) {
 	l, net := t.open()
 	observer, _ := t.open()
 	client := t.clientOf(l)
 	key := t.key("")
 	lease := t.acquire(l, t.key("held"), ttl(long))
-	cancelled, cancel := context.WithCancel(t.ctx)
+	canceled, cancel := context.WithCancel(t.ctx)
 	cancel()
 	late, stop := context.WithDeadline(t.ctx, time.Now().Add(-time.Second))
 	defer stop()
@@ -288,7 +288,7 @@ func cancelledBefore(t *trial) {
 	t.atRest(net)
 	named := net.Naming(key)
 	for name, call := range calls {
-		for _, ctx := range []context.Context{cancelled, late} {
+		for _, ctx := range []context.Context{canceled, late} {
 			if err := call(ctx); !errors.Is(err, ctx.Err()) {
 				t.Errorf(Hygiene, "%s with a finished context returned %v, want %v", name, err, ctx.Err())
 			}
@@ -447,8 +447,8 @@ const closesWithin = 5 * time.Second
 // closeOnDeadLink closes a Locker while requests of its hang on a link that is cut.
 func (t *trial) closeOnDeadLink(holder locker.Locker) {
 	l, net := t.open()
-	lease := t.acquire(l, t.key("extended over a dead link"), ttl(long))
-	busy := t.acquire(holder, t.key("wanted over a dead link"), ttl(long))
+	lease := t.acquire(l, t.key("extended during a partition"), ttl(long))
+	busy := t.acquire(holder, t.key("wanted during a partition"), ttl(long))
 	net.Cut()
 	before := asked(net)
 	extended, acquired, closed := make(chan error, 1), make(chan error, 1), make(chan error, 1)

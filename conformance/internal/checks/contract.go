@@ -85,7 +85,7 @@ func exclusive(t *trial) {
 		lease := t.acquire(holder, key, ttl(long), labelled(label))
 		t.pass(t.slack / 10)
 		asked := time.Now()
-		_, err := other.Acquire(t.ctx, t.request(key, noWait, labelled("the one who asks")))
+		_, err := other.Acquire(t.ctx, t.request(key, noWait, labelled("contender")))
 		if !errors.Is(err, locker.ErrHeld) {
 			t.Fatalf(t.journal.classify(key), "Acquire of a held key returned %v, want ErrHeld", err)
 		}
@@ -351,7 +351,7 @@ func sharedTimer(t *trial) {
 func lostIsCertain(t *trial) {
 	l, net := t.open()
 	observer, _ := t.open()
-	first, second := t.acquire(l, t.key("cut off, extended first")), t.acquire(l, t.key("cut off, extended last"))
+	first, second := t.acquire(l, t.key("partitioned, extended first")), t.acquire(l, t.key("partitioned, extended last"))
 	t.pass(t.TTL / 2)
 	if _, err := l.Extend(t.ctx, second); err != nil {
 		t.Fatalf(Liveness, "extending %q: %v", second.Key, err)

@@ -63,7 +63,7 @@ var interleaveChecks = []check{{
 	},
 }, {
 	name: "interleaved-at-expiry",
-	clause: "Extend, Release and clean-up never touch a rival that takes the key while the server " +
+	clause: "Extend, Release and withdrawal never affect a rival that takes the key while the server " +
 		"is processing them.",
 	long: true,
 	run:  interleavedAtExpiry,

@@ -77,7 +77,7 @@ func lostBeforeFreed(t *trial) {
 		}
 		t.knew(lose(fmt.Sprintf("%d/asks", i)))
 		net.Heal() // and now it must be as good as new
-		late[i] = t.expired(lose(fmt.Sprintf("%d/waits to be told", i)))
+		late[i] = t.expired(lose(fmt.Sprintf("%d/waits for cancellation", i)))
 	})
 	t.inTime(late)
 }

@@ -17,7 +17,7 @@ var parameterChecks = []check{{
 	run:    identicalLabels,
 }, {
 	name:       "long-leases",
-	clause:     "Nobody else gets the key before Start + TTL, also with the default TTL and longer ones.",
+	clause:     "Nobody else gets the key before Start + TTL, even with the default TTL or a longer one.",
 	background: true,
 	run:        longLeases,
 }}
@@ -33,7 +33,7 @@ func identicalLabels(t *trial) {
 		if !l.take(second) {
 			t.Fatalf(Liveness, "%s cannot acquire a released key", second.name)
 		}
-		l.note("the first holder extends, releases and cleans up its released lease")
+		l.note("the first holder extends, releases and withdraws its released lease")
 		_ = l.extend(t.ctx, first, stale) // the ledger reports a success
 		l.discard(first, stale)
 		l.discard(first, locker.Lease{Key: stale.Key, ID: stale.ID})

@@ -57,10 +57,10 @@ func serve(ctx context.Context, open func(context.Context, *Network) (locker.Loc
 		if err := commands.Decode(&c); errors.Is(err, io.EOF) {
 			return nil
 		} else if err != nil {
-			return fmt.Errorf("conformance: the child process got a command that it cannot read: %w", err)
+			return fmt.Errorf("conformance: the child process received an invalid command: %w", err)
 		}
 		if err := answers.Encode(obey(ctx, client, locks, c)); err != nil {
-			return fmt.Errorf("conformance: the child process cannot answer: %w", err)
+			return fmt.Errorf("conformance: the child process cannot reply: %w", err)
 		}
 	}
 }

@@ -156,7 +156,7 @@ func slack() time.Duration {
 // newSuite opens one Locker, asks for its promises and measures its round trip.
 func newSuite(ctx context.Context, h Harness) (_ *suite, err error) {
 	if h.Open == nil {
-		return nil, errors.New("conformance: the harness has no Open: it is required")
+		return nil, errors.New("conformance: Harness.Open is required")
 	}
 	if h.TTL <= 0 {
 		h.TTL = 2 * time.Second
@@ -186,7 +186,7 @@ func newSuite(ctx context.Context, h Harness) (_ *suite, err error) {
 			err = l.Release(ctx, lease)
 		}
 		if err != nil {
-			return nil, fmt.Errorf("conformance: a first acquire and release of a free key: %w", err)
+			return nil, fmt.Errorf("conformance: cannot acquire and release a free key: %w", err)
 		}
 		if s.rtt == 0 || took < s.rtt {
 			s.rtt = took
@@ -241,7 +241,7 @@ func (s *suite) once(ctx context.Context, r check) Result {
 		t.heal()
 		cancel(errWatchdog)
 		if !t.wait(done, 100*s.slack) {
-			t.Errorf(Liveness, "watchdog: did not end when its context did; abandoned\n%s", goroutinesOf(t.id))
+			t.Errorf(Liveness, "watchdog: abandoned the check, which ignored cancellation\n%s", goroutinesOf(t.id))
 			return t.result()
 		}
 	}
@@ -251,7 +251,7 @@ func (s *suite) once(ctx context.Context, r check) Result {
 	return t.result()
 }
 
-var errWatchdog = errors.New("conformance: the check hangs")
+var errWatchdog = errors.New("conformance: the check timed out")
 
 // wait is true if done was closed within d.
 func (t *trial) wait(done <-chan struct{}, d time.Duration) bool {

@@ -174,7 +174,7 @@ func TestTrialHelpersSeeWhatTheyClaim(t *testing.T) {
 		"the free key":       func(t *trial, l locker.Locker, key string) { t.acquire(l, key); t.acquire(l, key) },
 		"the held key":       func(t *trial, l locker.Locker, key string) { t.release(l, locker.Lease{Key: key, ID: "x", Token: 1}) },
 		"waiting until ever": func(t *trial, _ locker.Locker, _ string) { t.eventually(0, "ever", func() bool { return false }) },
-		"the harness's Expire: no": func(t *trial, _ locker.Locker, _ string) {
+		"the harness's Expire failed: no": func(t *trial, _ locker.Locker, _ string) {
 			t.Expire = func(context.Context, locker.Lease) error { return errors.New("no") }
 			t.expire(locker.Lease{})
 		},
@@ -241,9 +241,9 @@ func TestHarnessThatCannotStart(t *testing.T) {
 	t.Parallel()
 	no := errors.New("no server")
 	for want, h := range map[string]Harness{
-		"has no Open": {},
-		"cannot open": {Open: func(context.Context, *Network) (locker.Locker, error) { return nil, no }},
-		"a first acquire and release": {Open: func(context.Context, *Network) (locker.Locker, error) {
+		"Open is required": {},
+		"cannot open":      {Open: func(context.Context, *Network) (locker.Locker, error) { return nil, no }},
+		"cannot acquire and release": {Open: func(context.Context, *Network) (locker.Locker, error) {
 			b := membackend.New()
 			return b, b.Close()
 		}},

@@ -124,7 +124,7 @@ func (t *trial) outside(what string, f func(context.Context) error) {
 	pprof.SetGoroutineLabels(context.Background())
 	defer pprof.SetGoroutineLabels(t.ctx)
 	if err := f(t.ctx); err != nil {
-		t.Fatalf(Hygiene, "the harness's %s: %v", what, err)
+		t.Fatalf(Hygiene, "the harness's %s failed: %v", what, err)
 	}
 }
 
@@ -174,7 +174,7 @@ func (t *trial) client(opts ...locker.Option) (*locker.Client, *Network) {
 func (t *trial) clientOf(l locker.Locker, opts ...locker.Option) *locker.Client {
 	client, err := locker.New(l, append([]locker.Option{locker.WithTTL(t.TTL)}, opts...)...)
 	if err != nil {
-		t.Fatalf(Hygiene, "making a Client: %v", err)
+		t.Fatalf(Hygiene, "creating a Client: %v", err)
 	}
 	t.cleanup(func() {
 		if err := client.Close(); err != nil {

@@ -137,7 +137,7 @@ func lostWakeup(t *trial) {
 		}
 		net.Cut(label)
 		t.release(a, lease)
-		receive(t, granted, cmp.Or(t.caps.Fallback, t.freed())+t.slack, "a waiter whose wake-up is lost gets the key that was released")
+		receive(t, granted, cmp.Or(t.caps.Fallback, t.freed())+t.slack, "a waiter whose notification is lost gets the key that was released")
 	})
 }
 
@@ -149,7 +149,7 @@ func vanishedHolder(t *trial) {
 	lease := t.acquire(a, key)
 	granted := t.queueUp(b, waiterNet, observer, key, 1)
 	net.Cut()
-	g := receive(t, granted, time.Until(lease.Start.Add(t.freed())), "a waiter gets the key of a holder that has vanished")
+	g := receive(t, granted, time.Until(lease.Start.Add(t.freed())), "a waiter gets the key of a partitioned holder")
 	if early := early(lease, g.at); early > 0 {
 		t.Errorf(Exclusion, "the waiter acquired the key %v before the holder's TTL of %v ended",
 			early, lease.TTL)

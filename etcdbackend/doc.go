@@ -27,5 +27,7 @@
 // During an outage a request is retried for up to 10 s. The call then fails with an error that
 // matches [locker.ErrUnavailable].
 //
-// See docs/etcd.md for server settings, proxies and the stored format.
+// The [etcd reference] covers server settings, proxies and the stored format.
+//
+// [etcd reference]: https://github.com/locker/locker/blob/main/docs/etcd.md
 package etcdbackend

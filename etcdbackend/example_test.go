@@ -57,7 +57,7 @@ func ExampleGuard() {
 	defer etcd.Close()
 	guard := etcdbackend.NewGuard(etcd)
 
-	const slow, fast = 1000, 1001 // the tokens of two locks, one after the other: lock.Token()
+	const slow, fast = 1000, 1001 // the tokens of two successive holders
 	write := func(balance string, token uint64) error {
 		_, err := guard.Write(ctx, "fence/balance/42", token, clientv3.OpPut("balance/42", balance))
 		return err

@@ -7,6 +7,7 @@ import (
 
 	"github.com/locker/locker"
 	"github.com/locker/locker/lockerotel"
+	_ "github.com/locker/locker/membackend"
 )
 
 func ExampleNewObserver() {

@@ -1,4 +1,5 @@
-// Package lockerotel reports a locker.Client's events to OpenTelemetry.
+// Package lockerotel reports the events of a [locker.Client] to OpenTelemetry. Pass the result of
+// [NewObserver] to [locker.WithObserver].
 //
 // # Metrics
 //

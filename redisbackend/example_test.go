@@ -71,6 +71,23 @@ func ExampleNew_cluster() {
 	defer backend.Close()
 }
 
+// Redlock needs 3, 5 or 7 independent servers. New servers grant nothing until their quarantine has
+// passed. The equivalent URL is redlock://host1,host2,host3.
+func ExampleNewRedlock() {
+	var clients []*redis.Client
+	for _, addr := range []string{"host1:6379", "host2:6379", "host3:6379"} {
+		client := redis.NewClient(&redis.Options{Addr: addr})
+		defer client.Close()
+		clients = append(clients, client)
+	}
+	backend, err := redisbackend.NewRedlock(context.Background(), clients, redisbackend.RedlockOptions{})
+	if err != nil {
+		fmt.Println(err)
+		return
+	}
+	defer backend.Close()
+}
+
 // A writer that has lost its lock is refused, even if its successor has only read the value.
 func ExampleGuard() {
 	ctx := context.Background()
@@ -78,7 +95,7 @@ func ExampleGuard() {
 	defer redisClient.Close()
 	guard := redisbackend.NewGuard(redisClient)
 
-	const slow, fast = 1000, 1001 // the tokens of two locks, one after the other: lock.Token()
+	const slow, fast = 1000, 1001 // the tokens of two successive holders
 	fmt.Println(guard.Set(ctx, "balance/42", []byte("90"), slow))
 	balance, err := guard.Read(ctx, "balance/42", fast)
 	fmt.Println(string(balance), err)

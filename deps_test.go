@@ -36,6 +36,12 @@ var importRules = map[string][]string{
 
 	"pgbackend": {".", "internal/clock", "internal/backend/", "github.com/jackc/pgx/v5"},
 
+	"casbackend": {".", "internal/backend"},
+
+	"sqlbackend":          {".", "internal/backend/", "casbackend"},
+	"sqlbackend/postgres": {".", "internal/backend/", "sqlbackend", "sqlbackend/internal/", "github.com/jackc/pgx/v5"},
+	"sqlbackend/mysql":    {".", "internal/backend/", "sqlbackend", "sqlbackend/internal/", "github.com/go-sql-driver/mysql"},
+
 	"conformance": {".", "internal/clock", "github.com/anishathalye/porcupine", "github.com/google/uuid", "golang.org/x/sys"},
 
 	"internal/integration": {},
@@ -63,11 +69,11 @@ var importRules = map[string][]string{
 	},
 
 	"torture": {
-		".", "internal/clock", "internal/servertest", "conformance", "filebackend", "redisbackend", "etcdbackend", "pgbackend",
+		".", "internal/clock", "internal/servertest", "conformance", "filebackend", "redisbackend", "etcdbackend", "pgbackend", "sqlbackend/",
 		"github.com/redis/go-redis/v9", "go.etcd.io/etcd/client/v3", "github.com/jackc/pgx/v5",
 	},
 
-	"examples": {".", "membackend", "filebackend", "redisbackend", "etcdbackend", "pgbackend"},
+	"examples": {".", "casbackend", "sqlbackend/", "membackend", "filebackend", "redisbackend", "etcdbackend", "pgbackend"},
 }
 
 // goPackage is what go list tells of a package.

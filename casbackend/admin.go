@@ -1,0 +1,77 @@
+package casbackend
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"iter"
+	"time"
+
+	"github.com/locker/locker"
+)
+
+// Inspect implements [locker.Inspector]. The number of waiters is unknown.
+func (b *Backend) Inspect(ctx context.Context, key string) (h locker.Holding, err error) {
+	err = b.call(ctx, "inspect", key, func(ctx context.Context) error {
+		return b.attempt(ctx, key, func(_ context.Context, e Entry) error {
+			h = holding(key, e)
+			return nil
+		})
+	})
+	return h, err
+}
+
+func holding(key string, e Entry) locker.Holding {
+	h := locker.Holding{Key: key, Waiters: -1}
+	if !e.held() {
+		return h
+	}
+	h.ID, h.Holder, h.Token, h.Remaining = e.ID, e.Holder, e.Token, e.remaining()
+	if e.Token <= micros(e.Written) { // the token is the time of the grant
+		h.Since = time.UnixMicro(int64(e.Token))
+	}
+	return h
+}
+
+// List implements [locker.Lister]. It yields [errors.ErrUnsupported] unless the store is a [Lister].
+func (b *Backend) List(ctx context.Context) iter.Seq2[locker.Holding, error] {
+	return func(yield func(locker.Holding, error) bool) {
+		for cursor, more := "", true; more; {
+			page, next, err := b.listPage(ctx, cursor)
+			if err != nil {
+				yield(locker.Holding{}, err)
+				return
+			}
+			for _, e := range page {
+				if e.held() && !yield(holding(e.Key, e), nil) {
+					return
+				}
+			}
+			cursor, more = next, next != ""
+		}
+	}
+}
+
+func (b *Backend) listPage(ctx context.Context, cursor string) (page []Entry, next string, err error) {
+	err = b.call(ctx, "list", "", func(ctx context.Context) (err error) {
+		lister, ok := b.store.(Lister)
+		if !ok {
+			return fmt.Errorf("the store cannot list records: %w", errors.ErrUnsupported)
+		}
+		page, next, err = lister.List(ctx, cursor)
+		return err
+	})
+	return page, next, err
+}
+
+// Break implements [locker.Breaker]. The holder notices at its next renewal.
+func (b *Backend) Break(ctx context.Context, held locker.Holding) error {
+	return b.call(ctx, "break", held.Key, func(ctx context.Context) error {
+		return b.update(ctx, held.Key, func(ctx context.Context, e Entry) error {
+			if !e.held() || e.Token != held.Token {
+				return locker.ErrLost
+			}
+			return b.free(ctx, held.Key, e.Version, Record{Token: e.Token})
+		})
+	})
+}

@@ -1,0 +1,63 @@
+package casbackend_test
+
+import (
+	"context"
+	"crypto/rand"
+	"fmt"
+	"log"
+	"sync"
+	"time"
+
+	"github.com/locker/locker"
+	"github.com/locker/locker/casbackend"
+)
+
+// mapStore is the smallest Store.
+type mapStore struct {
+	mu      sync.Mutex
+	entries map[string]casbackend.Entry
+}
+
+func (s *mapStore) Get(_ context.Context, key string) (casbackend.Entry, error) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	e := s.entries[key]
+	e.Now = time.Now()
+	return e, nil
+}
+
+func (s *mapStore) Put(_ context.Context, key string, old casbackend.Version, rec casbackend.Record) (casbackend.Version, error) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.entries[key].Version != old {
+		return "", casbackend.ErrConflict
+	}
+	version := casbackend.Version(rand.Text())
+	s.entries[key] = casbackend.Entry{Record: rec, Version: version, Written: time.Now()}
+	return version, nil
+}
+
+func ExampleNew() {
+	ctx := context.Background()
+	store := &mapStore{entries: map[string]casbackend.Entry{}}
+	backend, err := casbackend.New(ctx, store, casbackend.Options{Name: "map"})
+	if err != nil {
+		log.Fatal(err)
+	}
+	defer backend.Close()
+	client, err := locker.New(backend, locker.WithHolder("billing"))
+	if err != nil {
+		log.Fatal(err)
+	}
+	defer client.Close()
+
+	err = client.Do(ctx, "invoice/42", func(ctx context.Context, lock *locker.Lock) error {
+		held, err := backend.Inspect(ctx, lock.Key())
+		fmt.Println(held.Key, "is held by", held.Holder)
+		return err
+	})
+	if err != nil {
+		log.Fatal(err)
+	}
+	// Output: invoice/42 is held by billing
+}

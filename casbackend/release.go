@@ -1,0 +1,60 @@
+package casbackend
+
+import (
+	"context"
+	"errors"
+	"time"
+
+	"github.com/locker/locker"
+)
+
+// Release implements [locker.Locker].
+func (b *Backend) Release(ctx context.Context, lease locker.Lease) error {
+	return b.call(ctx, "release", lease.Key, func(ctx context.Context) error {
+		b.finished.Add(lease.ID)
+		if lease.Token == 0 && lease.State == nil {
+			return b.withdraw(ctx, lease.Key, lease.ID)
+		}
+		return b.release(ctx, lease)
+	})
+}
+
+func (b *Backend) release(ctx context.Context, lease locker.Lease) error {
+	err := b.overwrite(ctx, lease, func(ctx context.Context, old Version) error {
+		err := b.free(ctx, lease.Key, old, Record{ID: lease.ID, Token: lease.Token})
+		// If only the reply was lost, a repeated Release may find the next holder's record.
+		if err == nil || !errors.Is(err, ErrConflict) && time.Since(lease.Start) < lease.TTL {
+			b.released.Add(lease.ID)
+		}
+		return err
+	})
+	if errors.Is(err, locker.ErrLost) && b.released.Has(lease.ID) {
+		return nil
+	}
+	return err
+}
+
+// withdraw undoes a request whose outcome is unknown. The request is already in b.finished, so any
+// write of it that is still in flight expects a version that was read before this call. It is
+// enough that the key moves on to another version.
+func (b *Backend) withdraw(ctx context.Context, key, id string) error {
+	var first *Entry
+	return b.update(ctx, key, func(ctx context.Context, e Entry) error {
+		if first == nil {
+			first = &e
+		}
+		if !e.heldBy(id) && (e.held() || e.Version != first.Version) {
+			return nil
+		}
+		return b.free(ctx, key, e.Version, Record{Token: e.nextToken()})
+	})
+}
+
+// free writes a record that has no TTL, and wakes this Backend's waiters.
+func (b *Backend) free(ctx context.Context, key string, old Version, rec Record) error {
+	_, err := b.store.Put(ctx, key, old, rec)
+	if err == nil {
+		b.waiters.wake(key)
+	}
+	return err
+}

@@ -10,7 +10,7 @@ NESTED := bench containers lockerotel
 RELEASE := 2eec176
 
 # What a test may not skip (see internal/servertest).
-export LOCKER_TEST_REQUIRE ?= redis,etcd,postgres
+export LOCKER_TEST_REQUIRE ?= redis,etcd,postgres,mariadb
 
 help: ## show this list
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "make %-17s%s\n", $$1, $$2 }' $(MAKEFILE_LIST)
@@ -21,10 +21,11 @@ setup: bin/etcd ## install what the tests need (Debian, Ubuntu; elsewhere it say
 	command -v redis-server >/dev/null || command -v valkey-server >/dev/null || missing=redis-server; \
 	command -v initdb >/dev/null || ls /usr/lib/postgresql/*/bin/initdb >/dev/null 2>&1 || missing="$$missing postgresql"; \
 	command -v pgbouncer >/dev/null || [ -x /usr/sbin/pgbouncer ] || missing="$$missing pgbouncer"; \
+	command -v mariadb-install-db >/dev/null || missing="$$missing mariadb-server"; \
 	command -v "$$(go env CC)" >/dev/null || missing="$$missing gcc libc6-dev"; \
 	if [ -z "$$missing" ]; then exit 0; fi; \
 	if ! command -v apt-get >/dev/null; then \
-		echo "setup: install a C compiler (for the race detector), PostgreSQL 14 or later, PgBouncer, and Redis 6.2 or later, or Valkey, with your system's package manager" >&2; exit 1; \
+		echo "setup: install a C compiler (for the race detector), PostgreSQL 14 or later, PgBouncer, MariaDB, and Redis 6.2 or later, or Valkey, with your system's package manager" >&2; exit 1; \
 	fi; \
 	if [ "$$(id -u)" -ne 0 ]; then sudo=sudo; fi; \
 	export DEBIAN_FRONTEND=noninteractive; \

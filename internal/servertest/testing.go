@@ -40,7 +40,7 @@ func use(tb testing.TB, name string, start func(context.Context) (*Server, error
 // Skip skips the test for want of what LOCKER_TEST_REQUIRE calls name, or fails it if that is required.
 func Skip(tb testing.TB, name, reason string) {
 	tb.Helper()
-	known := []string{"redis", "etcd", "postgres", "containers", "history"}
+	known := []string{"redis", "etcd", "postgres", "mariadb", "containers", "history"}
 	for _, required := range strings.FieldsFunc(os.Getenv("LOCKER_TEST_REQUIRE"), func(r rune) bool { return r == ',' || r == ' ' }) {
 		if !slices.Contains(known, required) {
 			tb.Fatalf("LOCKER_TEST_REQUIRE names %q: it knows %s", required, strings.Join(known, ", "))

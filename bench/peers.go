@@ -25,7 +25,7 @@ type system struct {
 	scenarios []scenario
 }
 
-var systems = []system{redisSystem, redlockSystem, etcdSystem, postgresSystem, fileSystem}
+var systems = []system{redisSystem, redlockSystem, etcdSystem, postgresSystem, tableSystem, fileSystem}
 
 func (sys system) runs() []scenario {
 	if sys.scenarios != nil {

@@ -16,6 +16,8 @@ import (
 	"github.com/locker/locker/internal/servertest"
 	_ "github.com/locker/locker/pgbackend"
 	_ "github.com/locker/locker/redisbackend"
+	_ "github.com/locker/locker/sqlbackend/mysql"
+	_ "github.com/locker/locker/sqlbackend/postgres"
 )
 
 // target is what is tortured: servers that this program has started, or those of a URL, which it leaves alone.
@@ -60,6 +62,20 @@ var backends = []starter{
 		}}))
 		if err == nil {
 			t.immortal = immortalPostgres
+		}
+		return t, err
+	}},
+	{"postgres-table", func(ctx context.Context, _ time.Duration) (*target, error) {
+		t, err := single(servertest.StartPostgres(ctx, servertest.PostgresOptions{Private: true}))
+		if err == nil {
+			t.url, t.keeps = strings.Replace(t.url, "://", "+table://", 1), true
+		}
+		return t, err
+	}},
+	{"mariadb", func(ctx context.Context, _ time.Duration) (*target, error) {
+		t, err := single(servertest.StartMariaDB(ctx, servertest.MariaDBOptions{}))
+		if err == nil {
+			t.keeps = true
 		}
 		return t, err
 	}},

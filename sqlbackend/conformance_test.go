@@ -1,0 +1,82 @@
+//go:build unix
+
+package sqlbackend_test
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/locker/locker"
+	"github.com/locker/locker/conformance"
+	"github.com/locker/locker/internal/servertest"
+	"github.com/locker/locker/internal/servertest/pgtest"
+)
+
+// harness connects to url, which leads to the database.
+func (d database) harness(t *testing.T, url string) conformance.Harness {
+	t.Helper()
+	operator := open(t, d.url, locker.Config{})
+	return conformance.Harness{
+		TTL:     2 * time.Second,
+		AtOnce:  10,
+		Open:    pgtest.Opener(url),
+		Small:   pgtest.Opener(url + "&max_conns=2"),
+		Process: pgtest.Process(url),
+		Server: conformance.Server{
+			Pause: d.server.Pause, Resume: d.server.Resume,
+			Crash: d.server.Crash, Restart: d.server.Restart, Wipe: d.server.Wipe,
+		},
+		Expire: func(ctx context.Context, lease locker.Lease) error {
+			err := operator.Break(ctx, locker.Holding{Key: lease.Key, Token: lease.Token})
+			if errors.Is(err, locker.ErrLost) && time.Since(lease.Start) > lease.TTL {
+				return nil
+			}
+			return err
+		},
+		SeedToken: func(ctx context.Context, key string, token uint64) error {
+			_, err := d.ExecContext(ctx, fmt.Sprintf("INSERT INTO locker_leases VALUES ('%s', 'seed', '', '', %d, 0, %d)",
+				key, token, time.Now().UnixMicro()))
+			return err
+		},
+	}
+}
+
+func TestConformanceOnPostgres(t *testing.T) {
+	servertest.Long(t)
+	d := startPostgres(t, oddPostgres...)
+	conformance.Run(t, d.harness(t, d.url))
+}
+
+func TestConformanceOnMariaDB(t *testing.T) {
+	servertest.Long(t)
+	d := startMariaDB(t, oddMariaDB...)
+	conformance.Run(t, d.harness(t, d.url))
+}
+
+// Other clients keep the pooler's sessions in rotation, and must not notice the locks.
+func TestConformanceBehindBusyTransactionPooler(t *testing.T) {
+	servertest.Long(t)
+	d := startPostgres(t)
+	pooler := servertest.PgBouncer(t, d.server, "transaction",
+		"default_pool_size = 12", "max_client_conn = 1000", "server_round_robin = 1")
+	app := openDB(t, "pgx", pooler.URL+"&default_query_exec_mode=exec")
+	var load sync.WaitGroup
+	t.Cleanup(load.Wait)
+	for range 6 {
+		load.Go(func() {
+			for t.Context().Err() == nil {
+				if _, err := app.ExecContext(context.WithoutCancel(t.Context()), "SELECT pg_sleep(0.02)"); err != nil {
+					t.Errorf("the application's statement failed: %v", err)
+					return
+				}
+			}
+		})
+	}
+	h := d.harness(t, tableURL(pooler))
+	h.Server = conformance.Server{Pause: d.server.Pause, Resume: d.server.Resume} // the pooler delays reconnects
+	conformance.Run(t, h)
+}

@@ -1,0 +1,92 @@
+//go:build unix
+
+package sqlbackend_test
+
+import (
+	"context"
+	"database/sql"
+	"errors"
+	"fmt"
+	"log"
+
+	"github.com/locker/locker"
+	"github.com/locker/locker/sqlbackend"
+)
+
+func ExampleNew() {
+	ctx := context.Background()
+	db, err := sql.Open("pgx", databaseURL) // a second pool, which the application cannot fill
+	if err != nil {
+		log.Fatal(err)
+	}
+	defer db.Close()
+	db.SetMaxOpenConns(4)
+	db.SetMaxIdleConns(4)
+
+	backend, err := sqlbackend.New(ctx, db, sqlbackend.Postgres, sqlbackend.Options{})
+	if err != nil {
+		log.Fatal(err)
+	}
+	defer backend.Close()
+	client, err := locker.New(backend)
+	if err != nil {
+		log.Fatal(err)
+	}
+	defer client.Close()
+
+	err = client.Do(ctx, "invoice/42", func(_ context.Context, lock *locker.Lock) error {
+		fmt.Println("holding", lock.Key())
+		return nil
+	})
+	if err != nil {
+		log.Fatal(err)
+	}
+	// Output: holding invoice/42
+}
+
+func ExampleGuard() {
+	ctx := context.Background()
+	db, err := sql.Open("pgx", databaseURL)
+	if err != nil {
+		log.Fatal(err)
+	}
+	defer db.Close()
+	if _, err := db.ExecContext(ctx, sqlbackend.PostgresGuardTable); err != nil {
+		log.Fatal(err)
+	}
+
+	write := func(token uint64) error { // pass lock.Token()
+		tx, err := db.BeginTx(ctx, nil)
+		if err != nil {
+			return err
+		}
+		if err := sqlbackend.Guard(ctx, tx, sqlbackend.Postgres, "invoice/42", token); err != nil {
+			return errors.Join(err, tx.Rollback())
+		}
+		// The protected writes go here.
+		return tx.Commit()
+	}
+	fmt.Println(write(8))
+	fmt.Println(errors.Is(write(7), locker.ErrStaleToken))
+	// Output:
+	// <nil>
+	// true
+}
+
+func ExampleSchema() {
+	schema, err := sqlbackend.Schema(sqlbackend.Postgres, "jobs.locks")
+	if err != nil {
+		log.Fatal(err)
+	}
+	fmt.Println(schema)
+	// Output:
+	// CREATE TABLE IF NOT EXISTS "jobs"."locks" (
+	//   lock_key   bytea PRIMARY KEY,
+	//   version    text NOT NULL,
+	//   request_id text NOT NULL,
+	//   holder     bytea NOT NULL,
+	//   token      bigint NOT NULL,
+	//   ttl_ns     bigint NOT NULL,
+	//   written_us bigint NOT NULL
+	// )
+}

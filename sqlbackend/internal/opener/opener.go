@@ -1,0 +1,46 @@
+// Package opener holds what the PostgreSQL and MySQL URLs have in common.
+package opener
+
+import (
+	"context"
+	"database/sql"
+	"database/sql/driver"
+	"log/slog"
+	"time"
+
+	"github.com/locker/locker"
+	"github.com/locker/locker/internal/backend/urlparam"
+	"github.com/locker/locker/sqlbackend"
+)
+
+// Settings are the values of the shared URL parameters.
+type Settings struct {
+	opts     sqlbackend.Options
+	ddl      bool
+	maxConns int
+}
+
+// New returns the default settings, and the parameters that change them.
+func New(logger *slog.Logger) (*Settings, urlparam.Set) {
+	s := &Settings{opts: sqlbackend.Options{CloseDB: true, Logger: logger}, ddl: true, maxConns: 8}
+	return s, urlparam.Set{
+		"table":     urlparam.String(&s.opts.Table),
+		"poll":      urlparam.Duration(&s.opts.PollInterval),
+		"ddl":       urlparam.Bool(&s.ddl),
+		"max_conns": urlparam.Int(&s.maxConns, 2),
+	}
+}
+
+// Open returns a backend with a pool of its own.
+func (s *Settings) Open(ctx context.Context, connector driver.Connector, dialect sqlbackend.Dialect) (locker.Locker, error) {
+	db := sql.OpenDB(connector)
+	db.SetMaxOpenConns(s.maxConns)
+	db.SetMaxIdleConns(s.maxConns)
+	db.SetConnMaxIdleTime(time.Minute) // before a firewall drops the connection silently
+	s.opts.WithoutDDL = !s.ddl
+	b, err := sqlbackend.New(ctx, db, dialect, s.opts)
+	if err != nil {
+		return nil, err
+	}
+	return b, nil
+}

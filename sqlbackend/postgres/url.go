@@ -1,0 +1,31 @@
+// Package postgres registers the URL schemes postgres+table and postgresql+table, which open
+// [sqlbackend] with the pgx driver:
+//
+//	postgres+table://user:password@host:5432/database?sslmode=verify-full
+//
+// The parameters are table, ddl, poll, max_conns and those of pgx.
+package postgres
+
+import (
+	"context"
+
+	"github.com/locker/locker"
+	"github.com/locker/locker/internal/backend/pgurl"
+	"github.com/locker/locker/sqlbackend"
+	"github.com/locker/locker/sqlbackend/internal/opener"
+)
+
+func init() {
+	locker.Register("postgres+table", open)
+	locker.Register("postgresql+table", open)
+}
+
+func open(ctx context.Context, cfg locker.Config) (locker.Locker, error) {
+	settings, params := opener.New(cfg.Logger)
+	config, err := pgurl.Config(cfg, params)
+	if err != nil {
+		return nil, err
+	}
+	l, err := settings.Open(ctx, newConnector(*config), sqlbackend.Postgres)
+	return l, pgurl.Explain(err, cfg.URL.Query(), params)
+}

@@ -8,15 +8,11 @@ import (
 	"testing"
 )
 
-// TestDocument holds docs/writing-a-backend.md to the code: each block of Go in it stands in a file of this folder, and
-// so compiles and passes the suite; each row it names exists; and the example is as small as it says.
+// TestDocument checks that the pages for backend authors quote compiled code and name real checks.
 func TestDocument(t *testing.T) {
-	text, err := os.ReadFile(filepath.Join("..", "..", "docs", "writing-a-backend.md"))
-	if err != nil {
-		t.Fatal(err)
-	}
-	code := readAll(t, "*.go")
-	blocks := regexp.MustCompile("(?s)```go\n(.*?)```").FindAllStringSubmatch(string(text), -1)
+	text := readAll(t, "../../docs/writing-a-backend.md") + readAll(t, "../../docs/conformance.md")
+	code := readAll(t, "*.go") + readAll(t, "../casstore/*.go")
+	blocks := regexp.MustCompile("(?s)```go\n(.*?)```").FindAllStringSubmatch(text, -1)
 	if len(blocks) == 0 {
 		t.Error("the document has no Go code")
 	}
@@ -26,7 +22,7 @@ func TestDocument(t *testing.T) {
 		}
 	}
 	rows := readAll(t, filepath.Join("..", "..", "conformance", "internal", "checks", "*.go"))
-	for _, name := range regexp.MustCompile(`\*([a-z]+(?:-[a-z]+)*)\*`).FindAllStringSubmatch(string(text), -1) {
+	for _, name := range regexp.MustCompile(`\*([a-z]+(?:-[a-z]+)*)\*`).FindAllStringSubmatch(text, -1) {
 		if !strings.Contains(rows, `"`+name[1]+`"`) {
 			t.Errorf("the document names the row %s, which the suite does not have", name[1])
 		}

@@ -1,5 +1,5 @@
-// Package httplock is an example of a backend, explained in docs/writing-a-backend.md: it keeps the whole contract of
-// [locker.Locker] against a small lock server that speaks HTTP.
+// Package httplock is an example backend that implements [locker.Locker] directly, for a small
+// HTTP lock server. See docs/writing-a-backend.md.
 package httplock
 
 import (
@@ -19,26 +19,26 @@ import (
 	"github.com/locker/locker"
 )
 
-// A wait is answered after waitFor at the latest, and given up when its answer has not come after patience.
+// The server replies to a wait within waitFor. The client gives up after waitTimeout.
 const (
-	waitFor  = time.Second
-	patience = 1500 * time.Millisecond
+	waitFor     = time.Second
+	waitTimeout = 1500 * time.Millisecond
 )
 
 // Backend is one client of a Server.
 type Backend struct {
 	server string
-	asks   http.Client // for questions, which are answered at once
+	asks   http.Client // for requests that return at once
 	waits  http.Client // for waits, on connections of their own
 
-	open  context.Context // ends with ErrClosed
+	open  context.Context // canceled with ErrClosed
 	close context.CancelCauseFunc
 	calls sync.RWMutex // read-locked by each request, so that Close can wait for all
 }
 
 var _ locker.Locker = (*Backend)(nil)
 
-// New makes a client of the server at host:port. Connections are made with dial, or by package net if it is nil.
+// New returns a client of the server at host:port. If dial is nil, it uses package net.
 func New(host string, dial func(ctx context.Context, network, addr string) (net.Conn, error)) *Backend {
 	b := &Backend{server: "http://" + host + "/"}
 	b.asks.Transport = &http.Transport{DialContext: dial, MaxConnsPerHost: 16, MaxIdleConnsPerHost: 16, IdleConnTimeout: time.Minute}
@@ -52,15 +52,15 @@ func (b *Backend) Acquire(ctx context.Context, req locker.Request) (locker.Lease
 	if err := req.Validate(); err != nil {
 		return locker.Lease{}, failed("acquire", req.Key, err)
 	}
-	question := call{Key: req.Key, ID: req.ID, Holder: req.Holder, TTL: req.TTL}
-	a, start, err := b.post(ctx, "acquire", question)
+	body := call{Key: req.Key, ID: req.ID, Holder: req.Holder, TTL: req.TTL}
+	a, start, err := b.post(ctx, "acquire", body)
 	for err == nil && a.Outcome == held {
 		taken := &locker.HeldError{Key: req.Key, Holder: a.Holder, Remaining: a.Remaining}
 		if req.NoWait {
 			return locker.Lease{}, taken
 		}
 		b.wait(ctx, req.Key)
-		if a, start, err = b.post(ctx, "acquire", question); err != nil {
+		if a, start, err = b.post(ctx, "acquire", body); err != nil {
 			err = fmt.Errorf("%w while waiting: %w", err, taken)
 		}
 	}
@@ -73,9 +73,9 @@ func (b *Backend) Acquire(ctx context.Context, req locker.Request) (locker.Lease
 	}, nil
 }
 
-// wait returns when it is worth while to ask again. A wait that fails is no error: the next question tells.
+// wait returns when it is time to try again. If it fails, the next attempt reports the error.
 func (b *Backend) wait(ctx context.Context, key string) {
-	ctx, cancel := context.WithTimeout(ctx, patience)
+	ctx, cancel := context.WithTimeout(ctx, waitTimeout)
 	defer cancel()
 	defer context.AfterFunc(b.open, cancel)()
 	if _, _, err := b.post(ctx, "wait", call{Key: key, TTL: waitFor}); err != nil {
@@ -98,11 +98,11 @@ func (b *Backend) Release(ctx context.Context, lease locker.Lease) error {
 	return err
 }
 
-// settle asks for what only the holder of a lease is given. It has three outcomes: nil, ErrLost, and not known.
+// settle extends or releases a lease. It returns nil, ErrLost, or an error if the outcome is unknown.
 func (b *Backend) settle(ctx context.Context, op string, lease locker.Lease) (start time.Time, err error) {
 	cleanUp := lease.Token == 0 && lease.State == nil
 	if !cleanUp && lease.State != b.server {
-		return start, failed(op, lease.Key, errors.New("the lease is of another server: use the Locker that granted it"))
+		return start, failed(op, lease.Key, errors.New("the lease was granted by another server"))
 	}
 	a, start, err := b.post(ctx, op, call{Key: lease.Key, ID: lease.ID, Token: lease.Token, TTL: lease.TTL})
 	switch {
@@ -138,12 +138,12 @@ func (b *Backend) post(ctx context.Context, op string, c call) (a answer, start 
 	}
 	start = time.Now()
 	if a, err = roundTrip(via, req); err != nil {
-		err = cmp.Or(context.Cause(b.open), ctx.Err(), err) // the reason, rather than what it did to the connection
+		err = cmp.Or(context.Cause(b.open), ctx.Err(), err) // prefer the cause to the network error
 	}
 	return a, start, err
 }
 
-// roundTrip reads the answer to its end, so that the connection can be used again.
+// roundTrip reads the whole reply, so that the connection can be reused.
 func roundTrip(via *http.Client, req *http.Request) (a answer, err error) {
 	resp, err := via.Do(req)
 	if err != nil {
@@ -157,14 +157,14 @@ func roundTrip(via *http.Client, req *http.Request) (a answer, err error) {
 	if err != nil {
 		return a, err
 	}
-	_ = json.Unmarshal(body, &a) // what cannot be read has no outcome
+	_ = json.Unmarshal(body, &a) // an invalid body has no outcome
 	switch a.Outcome {
 	case done, held, lost:
 		return a, nil
 	case withdrawn:
-		return a, errors.New("the request is over, and came too late: ask again with a new ID")
+		return a, errors.New("the request has already finished: retry with a new ID")
 	}
-	return a, fmt.Errorf("the server answered %s, and nothing that a lock server says", resp.Status)
+	return a, fmt.Errorf("unexpected response %s: not a lock server", resp.Status)
 }
 
 // Capabilities implements [locker.Locker].
@@ -179,7 +179,7 @@ func (b *Backend) Capabilities() locker.Capabilities {
 // Close implements [locker.Locker].
 func (b *Backend) Close() error {
 	b.close(locker.ErrClosed)
-	b.calls.Lock() // granted when no request is under way
+	b.calls.Lock() // waits for requests in flight
 	defer b.calls.Unlock()
 	b.asks.CloseIdleConnections()
 	b.waits.CloseIdleConnections()

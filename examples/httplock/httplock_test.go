@@ -32,6 +32,9 @@ func TestMain(m *testing.M) {
 }
 
 func TestConformance(t *testing.T) {
+	if testing.Short() {
+		t.Skip("the suite takes half a minute")
+	}
 	s := startServer(t)
 	conformance.Run(t, conformance.Harness{
 		TTL:       time.Second,

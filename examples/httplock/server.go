@@ -8,13 +8,13 @@ import (
 	"time"
 )
 
-// The answers of the server. An answer is one of these words and never only an HTTP status: a proxy on the way has
-// statuses of its own, and a lock must not be believed lost because of one.
+// The outcomes of a request. They are not HTTP statuses, because a status from a proxy must not be
+// mistaken for a lost lock.
 const (
-	done      = "done"      // what was asked for is so now
-	held      = "held"      // somebody else holds the key
-	lost      = "lost"      // this request does not hold the key any more
-	withdrawn = "withdrawn" // this request is over, and came too late
+	done      = "done"      // the request succeeded
+	held      = "held"      // another request holds the key
+	lost      = "lost"      // this request no longer holds the key
+	withdrawn = "withdrawn" // this request has already finished
 )
 
 // call is the body of every request.
@@ -22,30 +22,30 @@ type call struct {
 	Key, ID string
 	Holder  string        `json:",omitempty"`
 	Token   uint64        `json:",omitempty"` // zero in a clean-up
-	TTL     time.Duration `json:",omitempty"` // of acquire and extend; how long a wait waits
+	TTL     time.Duration `json:",omitempty"` // of a lease, or the limit of a wait
 }
 
-// answer is the body of every reply.
+// answer is the body of every response.
 type answer struct {
 	Outcome   string
 	Token     uint64        `json:",omitempty"` // of a grant
 	Holder    string        `json:",omitempty"` // who holds the key
-	Remaining time.Duration `json:",omitempty"` // until the holder's time is over
+	Remaining time.Duration `json:",omitempty"` // until the lease expires
 }
 
-// remembered is how long the ID of a request that is over is known: a repeated release is answered like the first, and
-// an acquire that comes after its own end is refused.
+// remembered is how long a finished request's ID is kept, so that a repeated release succeeds and a
+// delayed acquire is refused.
 const remembered = 15 * time.Second
 
-// Server is a lock server in memory, for every client that can speak HTTP. Each lock has a time of its own, which
-// starts when a request to acquire or extend it is handled.
+// Server is an in-memory lock server. Each lock has its own timer, which restarts when the server
+// handles a request to acquire or extend it.
 type Server struct {
 	mux http.ServeMux
 
 	mu    sync.Mutex
 	token uint64           // the last one granted
-	locks map[string]*lock // those that are held
-	over  map[string]bool  // the IDs of requests that are over; true if the client ended them
+	locks map[string]*lock // held locks by key
+	over  map[string]bool  // IDs of finished requests; true if the client ended them
 }
 
 // lock is one grant.
@@ -57,7 +57,7 @@ type lock struct {
 	freed      chan struct{} // closed when the key is free again
 }
 
-// NewServer makes a server on which nothing is held.
+// NewServer returns a server with no locks.
 func NewServer() *Server {
 	s := &Server{locks: make(map[string]*lock), over: make(map[string]bool)}
 	s.handle("POST /acquire", s.acquire)
@@ -70,7 +70,7 @@ func NewServer() *Server {
 // ServeHTTP implements [http.Handler].
 func (s *Server) ServeHTTP(w http.ResponseWriter, r *http.Request) { s.mux.ServeHTTP(w, r) }
 
-// handle makes one atomic step reachable: it gets the lock that is held now, or nil.
+// handle serves one atomic step, which receives the current lock or nil.
 func (s *Server) handle(pattern string, step func(call, *lock) answer) {
 	s.mux.HandleFunc(pattern, func(w http.ResponseWriter, r *http.Request) {
 		if c, ok := read(w, r); ok {
@@ -82,14 +82,14 @@ func (s *Server) handle(pattern string, step func(call, *lock) answer) {
 	})
 }
 
-// acquire grants a key that is free. A repeated request finds its own grant and sets its timer again, because the
-// client counts from the request that was answered.
+// acquire grants a free key. A repeated request keeps its token and resets the timer, because the
+// client counts the TTL from its latest request.
 func (s *Server) acquire(c call, l *lock) answer {
 	if _, ok := s.over[c.ID]; ok {
 		return answer{Outcome: withdrawn}
 	}
 	if l == nil {
-		// Tokens begin at the time of day, so that they also grow over a restart, which forgets the last one.
+		// Tokens follow the clock, so they keep increasing after a restart.
 		s.token = max(s.token+1, uint64(time.Now().UnixMicro()))
 		l = &lock{id: c.ID, holder: c.Holder, token: s.token, freed: make(chan struct{})}
 		l.timer = time.AfterFunc(c.TTL, func() {
@@ -115,8 +115,8 @@ func (s *Server) extend(c call, l *lock) answer {
 	return answer{Outcome: done}
 }
 
-// release frees a key that this very request holds. One that does not hold it has released it before, or has lost it; in
-// a clean-up, which has no token, it may also be still on its way, and is refused when it comes.
+// release frees the key if the request holds it. A clean-up has no token, and also stops an acquire
+// that is still in flight.
 func (s *Server) release(c call, l *lock) answer {
 	switch {
 	case l != nil && l.id == c.ID:
@@ -129,7 +129,7 @@ func (s *Server) release(c call, l *lock) answer {
 	return answer{Outcome: done}
 }
 
-// wait answers when the key is free, or after the given time. It grants nothing: a waiter that is gone gets no lock.
+// wait replies when the key is free or the time is up. It grants nothing, so a dead waiter gets no lock.
 func (s *Server) wait(w http.ResponseWriter, r *http.Request) {
 	c, ok := read(w, r)
 	if !ok {
@@ -155,7 +155,7 @@ func (l *lock) keep(ttl time.Duration) {
 	l.timer.Reset(ttl)
 }
 
-// live returns the lock that is held, after freeing it if its time is over.
+// live returns the held lock, or nil. It frees a lock that has expired.
 func (s *Server) live(key string) *lock {
 	l := s.locks[key]
 	if l != nil && !time.Now().Before(l.until) {
@@ -165,7 +165,7 @@ func (s *Server) live(key string) *lock {
 	return l
 }
 
-// free ends a grant, and wakes those who wait.
+// free ends a grant and wakes the waiters.
 func (s *Server) free(key string, l *lock, released bool) {
 	l.timer.Stop()
 	delete(s.locks, key)
@@ -173,7 +173,7 @@ func (s *Server) free(key string, l *lock, released bool) {
 	s.end(l.id, released)
 }
 
-// end remembers for a while that a request is over.
+// end records that a request has finished.
 func (s *Server) end(id string, released bool) {
 	if _, known := s.over[id]; !known {
 		time.AfterFunc(remembered, func() {
@@ -195,5 +195,5 @@ func read(w http.ResponseWriter, r *http.Request) (c call, ok bool) {
 
 func write(w http.ResponseWriter, a answer) {
 	w.Header().Set("Content-Type", "application/json")
-	_ = json.NewEncoder(w).Encode(a) // a client that is gone needs no answer
+	_ = json.NewEncoder(w).Encode(a) // fails only if the client is gone
 }

@@ -13,11 +13,11 @@ func init() { locker.Register("httplock", fromURL) }
 // fromURL makes a Backend from httplock://host:port.
 func fromURL(_ context.Context, cfg locker.Config) (locker.Locker, error) {
 	if cfg.URL.RawQuery != "" {
-		return nil, errors.New("a parameter is unknown: httplock:// has none")
+		return nil, errors.New("httplock:// takes no parameters")
 	}
 	_, port, err := net.SplitHostPort(cfg.URL.Host)
 	if err != nil || port == "" || cfg.URL.User != nil || cfg.URL.Path != "" {
-		return nil, errors.New("the URL must be httplock://host:port, and nothing more")
+		return nil, errors.New("the URL must be httplock://host:port")
 	}
 	return New(cfg.URL.Host, cfg.Dial), nil
 }

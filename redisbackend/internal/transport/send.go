@@ -59,6 +59,9 @@ func (n *Node) send(batch []*request, timeout time.Duration) (replied bool) {
 	if len(batch) == 1 {
 		ctx = batch[0].ctx // for the application's hooks
 	}
+	if n.replicas > 0 {
+		timeout += replicaTimeout // so that a missing replica is not mistaken for a dead connection
+	}
 	ctx, cancel := n.detach(ctx, timeout)
 	defer cancel()
 	for sends := 1; len(batch) > 0; sends++ {

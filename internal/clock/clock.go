@@ -1,9 +1,9 @@
-// Package clock reads elapsed time in a way that counts suspend.
+// Package clock measures elapsed time, including time that the machine spends suspended.
 //
-// Go's monotonic clock is CLOCK_MONOTONIC on Linux, which stands still while the machine is suspended
-// (https://go.dev/issue/24595). A lock's server does not stand still, so a client that trusts that clock wakes up
-// and believes in locks that were given away long ago. CLOCK_BOOTTIME goes on; but it is no time.Time and no timer
-// follows it. So both are read, and what has elapsed is the larger of the two.
+// Go's monotonic clock stops during suspend on Linux (https://go.dev/issue/24595) and macOS, while
+// leases keep expiring. A client that relied on it would wake up believing in expired locks. The
+// system's boot clock keeps running, but time.Time and timers cannot use it. This package reads
+// both clocks and takes the larger difference.
 package clock
 
 import "time"

@@ -1,0 +1,58 @@
+//go:build linux || darwin
+
+package clock
+
+import (
+	"time"
+
+	"golang.org/x/sys/unix"
+)
+
+// Boot reads the boot clock, which all processes of the host share. It includes time spent
+// suspended and cannot be set. Boot reports false if the system has no such clock.
+func Boot() (time.Duration, bool) { return read(bootClock) }
+
+func system() Clock {
+	if _, ok := Boot(); !ok {
+		return monotonic{epoch: time.Now()}
+	}
+	return boottime{}
+}
+
+type boottime struct{}
+
+// Now reads the boot clock and then the monotonic one, and again if too much time lies between: a goroutine that was
+// preempted there would take its own delay for a suspend. A suspend of the machine between the two goes unseen, and need
+// not be seen: in that order it counts as one after the reading, which for the start of a lease is the safe side.
+func (boottime) Now() Reading {
+	var r Reading
+	for range 8 {
+		before := time.Now()
+		boot, _ := Boot()
+		r = Reading{Mono: time.Now(), Boot: boot}
+		if r.Mono.Sub(before) < narrow {
+			break
+		}
+	}
+	return r
+}
+
+// inBubble recognises the fake time of testing/synctest: only there is time.Now not between two readings of the
+// system's own wall clock. A step of the wall clock could look the same once, but not three times in a row.
+func inBubble() bool {
+	for range 3 {
+		before, ok := read(unix.CLOCK_REALTIME)
+		now := time.Duration(time.Now().UnixNano())
+		after, _ := read(unix.CLOCK_REALTIME)
+		if !ok || before <= now && now <= after {
+			return false
+		}
+	}
+	return true
+}
+
+func read(id int32) (time.Duration, bool) {
+	var ts unix.Timespec
+	err := unix.ClockGettime(id, &ts)
+	return time.Duration(ts.Nano()), err == nil
+}

@@ -9,139 +9,123 @@ import (
 	"github.com/locker/locker"
 )
 
-// errWithdrawn is the answer to a request that was released or withdrawn before it came.
-var errWithdrawn = errors.New("the request was withdrawn before it came: ask again with a new ID")
+// How often a waiter reads the state file without being woken.
+const (
+	pollWatched   = time.Second           // in case a notification is lost
+	pollUnwatched = 50 * time.Millisecond // when the system has no file watches left
+)
+
+var errWithdrawn = errors.New("the request was already released or withdrawn; use a new ID")
 
 // Acquire implements [locker.Locker].
-func (b *Backend) Acquire(ctx context.Context, req locker.Request) (locker.Lease, error) {
-	if err := req.Validate(); err != nil {
-		return locker.Lease{}, b.fail("acquire", req.Key, err)
-	}
-	if err := b.begin(ctx); err != nil {
-		return locker.Lease{}, b.fail("acquire", req.Key, err)
-	}
-	defer b.calls.RUnlock()
-	b.sweepNow()
-	if !req.NoWait || req.Lost != nil {
-		b.mail.add(req)
-	}
-	g, err := b.wait(ctx, req)
-	if err != nil {
-		b.mail.remove(req.ID)
-		return locker.Lease{}, b.fail("acquire", req.Key, err)
-	}
-	b.mail.granted(req.ID)
-	return locker.Lease{
-		Key: req.Key, ID: req.ID, Holder: req.Holder, Token: g.Token, TTL: g.TTL,
-		Start: startOf(g), State: &held{backend: b},
-	}, nil
+func (b *Backend) Acquire(ctx context.Context, req locker.Request) (lease locker.Lease, err error) {
+	err = b.call(ctx, "acquire", req.Key, func(ctx context.Context) error {
+		if err := req.Validate(); err != nil {
+			return err
+		}
+		if b.sweeper.claim() {
+			b.gate.Go(b.sweeper.sweep)
+		}
+		if needsMailbox(req) {
+			b.mail.add(req)
+		}
+		g, err := b.wait(ctx, req)
+		if err != nil {
+			b.mail.remove(req.ID)
+			return err
+		}
+		b.mail.granted(req.ID)
+		lease = locker.Lease{
+			Key: req.Key, ID: req.ID, Holder: req.Holder, Token: g.Token, TTL: g.TTL,
+			Start: g.start(), State: &leaseState{owner: b},
+		}
+		return nil
+	})
+	return lease, err
 }
 
-// startOf is the moment of a grant on this process's monotonic clock. That clock is read first, so that the moment is never
-// too late; and where the machine was suspended since the grant it is too early by as much.
-func startOf(g *grant) time.Time {
-	mono := time.Now()
-	return mono.Add(-(bootNow() - (g.Until - g.TTL)))
-}
+func needsMailbox(req locker.Request) bool { return !req.NoWait || req.Lost != nil }
 
-// wait asks, and looks again when it is woken, when the holder's lease should have ended, and from time to time.
+// wait blocks until req is granted.
 func (b *Backend) wait(ctx context.Context, req locker.Request) (*grant, error) {
 	for {
-		if !req.NoWait || req.Lost != nil {
+		if needsMailbox(req) {
 			if err := b.mail.open(); err != nil {
 				return nil, err
 			}
 		}
-		g, place, err := b.enter(ctx, req)
+		g, pos, err := b.grantOrQueue(ctx, req)
 		if err != nil || g != nil {
 			return g, err
 		}
 		b.mail.listen()
-		for place != nil {
-			if err := b.pause(ctx, req.ID, place.delay(b.mail.watched())); err != nil {
-				return nil, fmt.Errorf("%w while waiting: %w", err, &place.held)
-			}
-			s, err := b.folder.read(req.Key)
+		for pos != nil {
+			s, err := b.poll(ctx, req, pos.delay(b.mail.watched()))
 			if err != nil {
-				return nil, fmt.Errorf("%w while waiting: %w", err, &place.held)
+				return nil, fmt.Errorf("%w while waiting: %w", err, pos.held)
 			}
 			now := bootNow()
-			if s.heldAt(now) && s.Holder.ID == req.ID {
+			if s.heldAt(now) && s.heldBy(req.ID) {
 				return s.Holder, nil
 			}
-			// Without a place in it: nobody holds the lock, or this place was granted and has ended, or the file was
-			// deleted by hand. Then it asks again.
-			place = s.place(req, now)
+			// There is no position if the holder's lease has expired, if req was granted and has
+			// expired, or if the file was deleted. The outer loop then submits req again.
+			pos = s.position(req.ID, now)
 		}
 	}
 }
 
-// enter grants the key to req if it is free, else queues req. An ID is granted and queued once, however often it asks.
-func (b *Backend) enter(ctx context.Context, req locker.Request) (g *grant, p *place, err error) {
-	err = b.folder.change(ctx, req.Key, func(c *change) error {
-		asking := entry{ID: req.ID, Label: req.Holder, TTL: max(req.TTL, locker.MinTTL), Mailbox: b.mail.name()}
-		switch {
-		case b.over.has(req.ID):
+// grantOrQueue grants the key to req if it is free, and queues req otherwise. It is idempotent.
+func (b *Backend) grantOrQueue(ctx context.Context, req locker.Request) (g *grant, pos *position, err error) {
+	err = b.dir.update(ctx, req.Key, func(t *txn) error {
+		e := entry{ID: req.ID, Label: req.Holder, TTL: max(req.TTL, locker.MinTTL), Mailbox: b.mail.name()}
+		if b.finished.Has(req.ID) {
 			return errWithdrawn
-		case c.state.Holder == nil:
-			if err := c.grant(asking); err != nil {
+		}
+		if t.Holder == nil {
+			if err := t.grant(ctx, e); err != nil {
 				return err
 			}
-			g = c.state.Holder
-			return nil
-		case c.state.Holder.ID == req.ID:
-			g = c.state.Holder
-			return nil
-		case req.NoWait:
-			return c.state.heldError(c.now)
 		}
-		if p = c.state.place(req, c.now); p == nil {
-			c.state.Queue = append(c.state.Queue, asking)
-			c.dirty = true
-			p = c.state.place(req, c.now)
+		switch {
+		case t.heldBy(req.ID):
+			g = t.Holder
+		case req.NoWait:
+			return t.heldError(t.now)
+		default:
+			t.enqueue(e)
+			pos = t.position(req.ID, t.now)
 		}
 		return nil
 	})
-	if err != nil {
-		return nil, nil, err
-	}
-	return g, p, nil
+	return g, pos, err
 }
 
-// place is a request's place in the queue when it was last looked at.
-type place struct {
-	held   locker.HeldError
-	number int // the first is 0
-}
-
-// delay is the time until the next look. Nobody tells of a lease that ends by itself, so its end is a reason to look.
-// The first in the queue looks first, so that the others find the work done.
-func (p *place) delay(watched bool) time.Duration {
-	look := fallback
-	if !watched {
-		look = unwatched
-	}
-	return min(look, p.held.Remaining+time.Duration(min(p.number, 15))*2*time.Millisecond)
-}
-
-// pause waits for the time of the next look.
-func (b *Backend) pause(ctx context.Context, id string, delay time.Duration) error {
+// poll reads the lock's state after delay, or sooner if req is notified.
+func (b *Backend) poll(ctx context.Context, req locker.Request, delay time.Duration) (*state, error) {
 	timer := time.NewTimer(delay)
 	defer timer.Stop()
 	select {
-	case <-b.mail.wake(id):
-		return nil
+	case <-b.mail.wake(req.ID):
 	case <-timer.C:
-		return nil
 	case <-ctx.Done():
-		return ctx.Err()
-	case <-b.closed:
-		return locker.ErrClosed
+		return nil, ctx.Err()
 	}
+	return b.dir.read(ctx, req.Key)
 }
 
-// stillHolds is false if it is certain that the lock was taken away from its holder.
-func (b *Backend) stillHolds(key, id string) bool {
-	s, err := b.folder.read(key)
-	return err != nil || s.Holder != nil && s.Holder.ID == id
+// position is a waiter's last known place in the queue.
+type position struct {
+	held  *locker.HeldError
+	index int
+}
+
+// delay returns the time until the next poll. Expiry sends no notification, so waiters also poll
+// when the holder's lease ends. They are staggered so that the first one does the handoff.
+func (p *position) delay(watched bool) time.Duration {
+	interval := pollWatched
+	if !watched {
+		interval = pollUnwatched
+	}
+	return min(interval, p.held.Remaining+time.Duration(min(p.index, 15))*2*time.Millisecond)
 }

@@ -1,4 +1,4 @@
-//go:build linux
+//go:build linux || darwin
 
 package filebackend_test
 
@@ -18,6 +18,7 @@ import (
 	"github.com/locker/locker"
 	"github.com/locker/locker/conformance"
 	"github.com/locker/locker/filebackend"
+	"github.com/locker/locker/internal/servertest"
 )
 
 // serveFolder makes this test program a process that conformance starts: it serves Lockers on that folder.
@@ -61,6 +62,7 @@ func opener(folder string) func(context.Context, *conformance.Network) (locker.L
 // TestConformance has no Server.Crash: what crashes here is the host, which ends all clients too (see TestReboot), or a
 // client in the middle of a step (see TestKilledInTheMiddle).
 func TestConformance(t *testing.T) {
+	servertest.Long(t)
 	t.Parallel()
 	folder := lockFolder(t)
 	operator := open(t, folder)

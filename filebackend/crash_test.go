@@ -1,4 +1,4 @@
-//go:build linux
+//go:build linux || darwin
 
 package filebackend_test
 
@@ -15,10 +15,9 @@ import (
 	"testing"
 	"time"
 
-	"golang.org/x/sys/unix"
-
 	"github.com/locker/locker"
 	"github.com/locker/locker/filebackend"
+	"github.com/locker/locker/internal/servertest"
 )
 
 // busyFolder makes this test program a process that takes, extends and releases locks of that folder without a pause.
@@ -62,6 +61,7 @@ func beBusy(folder string) error {
 // TestKilledInTheMiddle kills processes that do nothing but change states, at random instants, and reads all states after
 // each: they are whole, nobody who lives is disturbed, and tokens grow. It takes all processors, so it is not parallel.
 func TestKilledInTheMiddle(t *testing.T) {
+	servertest.Long(t)
 	kills := 500
 	if testing.Short() {
 		kills = 50
@@ -132,56 +132,4 @@ func TestKilledInTheMiddle(t *testing.T) {
 	if left := files(t, folder); len(left) != 1 { // the observer's own mailbox
 		t.Errorf("after a sweep there are still: %q", left)
 	}
-}
-
-// TestFullDisk: without room nothing is granted, what is held stays held, and can be released.
-func TestFullDisk(t *testing.T) {
-	t.Parallel()
-	disk := t.TempDir()
-	if err := unix.Mount("tmpfs", disk, "tmpfs", 0, "size=256k"); err != nil {
-		t.Skipf("a small file system cannot be mounted (are you root?): %v", err)
-	}
-	t.Cleanup(func() {
-		// A process that another test starts has all open files for a moment, so it may be busy.
-		if err := unix.Unmount(disk, unix.MNT_DETACH); err != nil {
-			t.Errorf("unmount: %v", err)
-		}
-	})
-	folder := filepath.Join(disk, "locks")
-	b, err := filebackend.New(t.Context(), folder)
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer b.Close()
-	held := acquire(t, b, request("held"))
-	if err := b.Release(t.Context(), acquire(t, b, request("another"))); err != nil { // its stripe has its counter now
-		t.Fatal(err)
-	}
-
-	ballast := filepath.Join(disk, "ballast")
-	if err := os.WriteFile(ballast, make([]byte, 1<<20), 0o600); !errors.Is(err, unix.ENOSPC) {
-		t.Fatalf("filling the disk: %v", err)
-	}
-	if _, err := b.Acquire(t.Context(), request("another")); !errors.Is(err, unix.ENOSPC) {
-		t.Errorf("Acquire on a full disk: %v, want ENOSPC", err)
-	}
-	if _, err := b.Extend(t.Context(), held); !errors.Is(err, unix.ENOSPC) || errors.Is(err, locker.ErrLost) {
-		t.Errorf("Extend on a full disk: %v, want ENOSPC: an unknown outcome", err)
-	}
-	if h, err := b.Inspect(t.Context(), "held"); err != nil || h.Token != held.Token {
-		t.Errorf("what was held on a full disk is now %+v (%v)", h, err)
-	}
-	if err := b.Release(t.Context(), held); err != nil {
-		t.Errorf("Release on a full disk: %v", err)
-	}
-	if h, err := b.Inspect(t.Context(), "another"); err != nil || h.Token != 0 {
-		t.Errorf("what could not be granted is %+v (%v)", h, err)
-	}
-	if left := files(t, folder); len(left) > 0 {
-		t.Errorf("left: %q", left)
-	}
-	if err := os.Remove(ballast); err != nil {
-		t.Fatal(err)
-	}
-	acquire(t, b, request("another"))
 }

@@ -1,4 +1,4 @@
-//go:build linux
+//go:build linux || darwin
 
 package filebackend_test
 
@@ -13,21 +13,21 @@ import (
 	"github.com/locker/locker/filebackend"
 )
 
-// exampleFolder stands for a folder such as /var/lib/myapp/locks.
-func exampleFolder() string {
-	folder, err := os.MkdirTemp("", "locker-example-")
+// exampleDir stands in for a directory such as /var/lib/myapp/locks.
+func exampleDir() string {
+	dir, err := os.MkdirTemp("", "locker-example-")
 	if err != nil {
 		log.Fatal(err)
 	}
-	return folder
+	return dir
 }
 
 func ExampleNew() {
 	ctx := context.Background()
-	folder := exampleFolder()
-	defer os.RemoveAll(folder)
+	dir := exampleDir()
+	defer os.RemoveAll(dir)
 
-	backend, err := filebackend.New(ctx, folder)
+	backend, err := filebackend.New(ctx, dir)
 	if err != nil {
 		log.Fatal(err)
 	}
@@ -50,10 +50,10 @@ func ExampleNew() {
 // A URL chooses the backend at startup.
 func Example_url() {
 	ctx := context.Background()
-	folder := exampleFolder()
-	defer os.RemoveAll(folder)
+	dir := exampleDir()
+	defer os.RemoveAll(dir)
 
-	client, err := locker.Open(ctx, "file://"+folder, locker.WithHolder("the first"))
+	client, err := locker.Open(ctx, "file://"+dir, locker.WithHolder("the first"))
 	if err != nil {
 		log.Fatal(err)
 	}
@@ -70,10 +70,10 @@ func Example_url() {
 // A writer whose lock was lost does not overwrite what its successor wrote.
 func ExampleGuard() {
 	ctx := context.Background()
-	folder := exampleFolder()
-	defer os.RemoveAll(folder)
+	dir := exampleDir()
+	defer os.RemoveAll(dir)
 
-	guard := filebackend.NewGuard(folder)
+	guard := filebackend.NewGuard(dir)
 	if err := guard.Set(ctx, "report.csv", []byte("the successor's"), 8); err != nil {
 		log.Fatal(err)
 	}

@@ -14,83 +14,88 @@ import (
 	"github.com/locker/locker"
 )
 
-// Guard keeps files in a folder and refuses those whose lock was lost: beside each file stands the greatest token that it
-// was read or written with, and whoever comes with an older one changes nothing. That protects a file even from a process that
-// was stopped for an hour and does not know yet that its lock is gone, as long as all writers go through a Guard.
+// Guard protects the files in a directory with fencing tokens. It records the highest token used
+// with each file and rejects lower ones. A process that was paused and lost its lock therefore
+// cannot overwrite its successor's data, provided that all writers use a Guard.
 //
-// A value is an ordinary file, which anybody can read; it is replaced as a whole. The token of the file report.csv is in
-// .report.csv.token, which stays.
-type Guard struct{ folder string }
+// Guarded files are ordinary files that any program can read. The token for report.csv is stored
+// permanently in .report.csv.token.
+type Guard struct{ dir string }
 
-// NewGuard makes a Guard for the files of a folder, which must exist.
-func NewGuard(folder string) *Guard { return &Guard{folder: folder} }
+// NewGuard returns a Guard for the files in dir, which must exist.
+func NewGuard(dir string) *Guard { return &Guard{dir: dir} }
 
-// Read reads a file under the token of the lock that protects it, to change it with Set: from now on nobody with an older token can
-// write in between. A file that does not exist has no value. It answers [locker.ErrStaleToken] if a greater token was here before.
+// Read returns the content of file, or nil if it does not exist. It records token, so that no
+// earlier holder can write between Read and [Guard.Set]. The error matches [locker.ErrStaleToken]
+// if a higher token was recorded.
 func (g *Guard) Read(ctx context.Context, file string, token uint64) (value []byte, err error) {
-	err = g.under(ctx, file, token, func(path, _ string) (err error) {
+	err = g.fenced(ctx, file, token, func(path, _ string) (err error) {
 		value, err = readValue(path)
 		return err
 	})
 	return value, err
 }
 
-// Set writes a file under the token of a lock that protects it. It answers [locker.ErrStaleToken], and writes nothing,
-// if a greater token was here before. The same token may write any number of times. After nil the file survives a
-// crash of the host; after another error it has the old content or the new.
+// Set atomically replaces the content of file. If a higher token was recorded, it writes nothing
+// and the error matches [locker.ErrStaleToken]. One token may write any number of times.
+//
+// A successful write survives a crash of the host. After any other error, the file has either its
+// old or its new content.
 func (g *Guard) Set(ctx context.Context, file string, value []byte, token uint64) error {
-	return g.under(ctx, file, token, func(path, temp string) error { return new(folder).atomicWrite(path, temp, value) })
+	return g.fenced(ctx, file, token, func(path, temp string) error {
+		return new(directory).writeDurably(path, temp, value) // no sharing: the umask applies
+	})
 }
 
-// under does something to a file, with another one beside it for as long, unless its token is greater than this one.
-func (g *Guard) under(ctx context.Context, file string, token uint64, do func(path, temp string) error) error {
+// fenced checks and records token, then calls do with the file's path and a temporary path.
+func (g *Guard) fenced(ctx context.Context, file string, token uint64, do func(path, temp string) error) error {
 	fail := func(err error) error {
 		return &locker.Error{Op: "guard", Key: file, Backend: name, Err: err}
 	}
 	if token == 0 {
-		return fail(errors.New("the token is zero: give that of a held lock"))
+		return fail(errors.New("invalid token 0"))
 	}
-	seen, err := g.open(ctx, file)
+	fence, err := g.open(ctx, file)
 	if err != nil {
 		return fail(err)
 	}
-	defer seen.Close() // and with it the flock
-	newest, err := readToken(seen)
+	defer fence.Close() // releases the flock
+	newest, err := readToken(fence)
 	switch {
 	case err != nil:
 		return fail(err)
 	case newest > token:
 		return fmt.Errorf("%w: %q was read or written with token %d, which is greater than %d", locker.ErrStaleToken, file, newest, token)
 	case newest < token:
-		// First the token: should the host crash now, older writers are refused and the old content stays.
-		if _, err := seen.WriteAt(fmt.Appendf(nil, "%016d\n", token), 0); err != nil {
+		// Record the token first. After a crash here, the old content stays and old writers fail.
+		if _, err := fence.WriteAt(fmt.Appendf(nil, "%016d\n", token), 0); err != nil {
 			return fail(err)
 		}
-		if err := errors.Join(seen.Sync(), syncFolder(filepath.Dir(seen.Name()))); err != nil {
+		if err := errors.Join(fence.Sync(), syncDir(filepath.Dir(fence.Name()))); err != nil {
 			return fail(err)
 		}
 	}
-	if err := do(filepath.Join(g.folder, file), seen.Name()+tempSuffix); err != nil {
+	if err := do(filepath.Join(g.dir, file), fence.Name()+tempSuffix); err != nil {
 		return fail(err)
 	}
 	return nil
 }
 
-// Get looks at a file, and the greatest token that it was read or written with, without a lock: see Read for what is to be changed. A file
-// that was never used has neither.
+// Get returns the content of file and its highest recorded token, or nil and 0 for an unused file.
+// It needs no lock. Use [Guard.Read] if you intend to write the value back.
 func (g *Guard) Get(ctx context.Context, file string) (value []byte, token uint64, err error) {
 	fail := func(err error) ([]byte, uint64, error) {
 		return nil, 0, &locker.Error{Op: "guard", Key: file, Backend: name, Err: err}
 	}
-	seen, err := g.open(ctx, file)
+	fence, err := g.open(ctx, file)
 	if err != nil {
 		return fail(err)
 	}
-	defer seen.Close()
-	if token, err = readToken(seen); err != nil {
+	defer fence.Close()
+	if token, err = readToken(fence); err != nil {
 		return fail(err)
 	}
-	if value, err = readValue(filepath.Join(g.folder, file)); err != nil {
+	if value, err = readValue(filepath.Join(g.dir, file)); err != nil {
 		return fail(err)
 	}
 	return value, token, nil
@@ -106,47 +111,47 @@ func readValue(path string) ([]byte, error) {
 
 const tokenSuffix = ".token"
 
-// open opens and locks the file of a file's token.
+// open opens and locks the token file of file.
 func (g *Guard) open(ctx context.Context, file string) (*os.File, error) {
 	if !filepath.IsLocal(file) || filepath.Base(file) == "." {
-		return nil, errors.New("that is no file in the guard's folder: give a name without .. and without a leading slash")
+		return nil, errors.New("the file name must be a relative path inside the guard's directory")
 	}
 	base := filepath.Base(file)
-	if own := strings.TrimSuffix(base, tempSuffix); strings.HasPrefix(own, ".") && strings.HasSuffix(own, tokenSuffix) {
-		return nil, fmt.Errorf("names like %s are those of the guard's own files: give another", base)
+	if isTokenFile(base) {
+		return nil, fmt.Errorf("file name %q is reserved for the guard's token files", base)
 	}
-	path := filepath.Join(g.folder, filepath.Dir(file), "."+base+tokenSuffix)
-	seen, err := openFile(path, os.O_RDWR|os.O_CREATE, 0o666)
+	// On macOS, racing to create a file by a relative path can fail (https://go.dev/issue/81246).
+	path, err := filepath.Abs(filepath.Join(g.dir, filepath.Dir(file), "."+base+tokenSuffix))
 	if err != nil {
 		return nil, err
 	}
-	for pause := time.Millisecond; ; pause = min(2*pause, 20*time.Millisecond) {
-		locked, err := flock(seen)
-		if locked {
-			return seen, nil
-		}
-		if err == nil {
-			timer := time.NewTimer(pause)
-			select {
-			case <-timer.C:
-				continue
-			case <-ctx.Done():
-				timer.Stop()
-				err = fmt.Errorf("%w while another process writes the file", ctx.Err())
-			}
-		}
-		return nil, errors.Join(err, seen.Close())
+	fence, err := openFile(path, os.O_RDWR|os.O_CREATE, 0o666)
+	if err != nil {
+		return nil, err
 	}
+	err = pollLock(ctx, path, 20*time.Millisecond, func() (bool, error) { return flock(fence) })
+	if err != nil {
+		return nil, errors.Join(err, fence.Close())
+	}
+	return fence, nil
 }
 
-// readToken reads a token's file; one that is empty was made just now.
-func readToken(seen *os.File) (token uint64, err error) {
-	text, err := io.ReadAll(io.NewSectionReader(seen, 0, 64))
+// isTokenFile reports whether base could name a token file or its temporary file.
+func isTokenFile(base string) bool {
+	if foldsCase {
+		base = strings.ToLower(base)
+	}
+	return strings.HasPrefix(base, ".") && strings.HasSuffix(strings.TrimSuffix(base, tempSuffix), tokenSuffix)
+}
+
+// readToken reads a token file. It returns 0 for a new, empty one.
+func readToken(fence *os.File) (token uint64, err error) {
+	text, err := io.ReadAll(io.NewSectionReader(fence, 0, 64))
 	if err != nil || len(text) == 0 {
 		return 0, err
 	}
 	if _, err := fmt.Sscanf(string(text), "%016d\n", &token); err != nil || token == 0 {
-		return 0, fmt.Errorf("the file %s is damaged: make sure that no old writer is left, then delete it", seen.Name())
+		return 0, fmt.Errorf("token file %s is damaged; stop all earlier lock holders, then delete it", fence.Name())
 	}
 	return token, nil
 }

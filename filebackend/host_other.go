@@ -1,4 +1,4 @@
-//go:build !linux
+//go:build !linux && !darwin
 
 package filebackend
 
@@ -8,25 +8,19 @@ import (
 	"io/fs"
 	"os"
 	"runtime"
-	"time"
 )
 
-// Elsewhere nobody has written and tried what these need: a clock that counts suspend, the same in all processes, and a
-// name for the time since the last boot. Every New fails at bootID.
+// A port needs flock(2), a boot ID, and a clock that all processes share and that counts suspend.
+var errPlatform = fmt.Errorf("%w: the file backend needs Linux or macOS, not %s; use a lock server",
+	errors.ErrUnsupported, runtime.GOOS)
 
-func bootNow() time.Duration { return 0 }
+func systemBootID() (string, error)      { return "", errPlatform }
+func remoteType(string) (string, error)  { return "", errPlatform }
+func flock(*os.File) (bool, error)       { return false, errPlatform }
+func flockShared(*os.File) (bool, error) { return false, errPlatform }
+func unflock(*os.File) error             { return errPlatform }
+func checkWritable(string) error         { return errPlatform }
+func ownedByOther(string) (bool, error)  { return false, errPlatform }
+func inheritOwner(string, *os.File)      {}
 
-func bootID() (string, error) {
-	return "", fmt.Errorf("locks in files work on Linux only, not on %s: use a server: %w", runtime.GOOS, errors.ErrUnsupported)
-}
-
-func flock(*os.File) (bool, error)       { return false, errors.ErrUnsupported }
-func flockShared(*os.File) (bool, error) { return false, errors.ErrUnsupported }
-func unflock(*os.File) error             { return errors.ErrUnsupported }
-func exchange(string, string) error      { return errors.ErrUnsupported }
-func checkLocal(string) error            { return errors.ErrUnsupported }
-func handOver(string, *os.File)          {}
-func mayWrite(string) error              { return errors.ErrUnsupported }
-func ownedByOther(string) (bool, error)  { return false, errors.ErrUnsupported }
-
-func openFile(string, int, fs.FileMode) (*os.File, error) { return nil, errors.ErrUnsupported }
+func openFile(string, int, fs.FileMode) (*os.File, error) { return nil, errPlatform }

@@ -7,111 +7,94 @@ import (
 	"io/fs"
 	"os"
 	"time"
-
-	"github.com/locker/locker"
 )
 
-// lockFile is a file that is locked with flock(2) and that stays where it is.
+// lockFile is a mutex across processes: a permanent file, locked with flock(2).
 type lockFile struct {
-	folder *folder
-	path   string
-	turn   chan struct{} // one goroutine of this Backend at a time; has room for the one token
-	file   *os.File      // belongs to who has the turn; nil until it is needed
+	dir  *directory
+	path string
+	sem  chan struct{} // excludes this Backend's goroutines, which share one descriptor
+	file *os.File      // guarded by sem; nil until first use
 }
 
-func newLockFile(f *folder, path string) *lockFile {
-	return &lockFile{folder: f, path: path, turn: make(chan struct{}, 1)}
+func newLockFile(d *directory, path string) *lockFile {
+	return &lockFile{dir: d, path: path, sem: make(chan struct{}, 1)}
 }
 
-// lock waits for the file's lock. It asks again and again, because a thread that waits in flock(2) cannot be called
-// back when ctx ends, and the holder may be a process that was stopped.
 func (l *lockFile) lock(ctx context.Context) error {
 	select {
-	case l.turn <- struct{}{}:
+	case l.sem <- struct{}{}:
 	case <-ctx.Done():
-		return l.busy(ctx.Err())
-	case <-l.folder.closed:
-		return locker.ErrClosed
+		return busyError(ctx, l.path)
 	}
-	err := l.lockFile(ctx)
+	err := pollLock(ctx, l.path, 2*time.Millisecond, l.tryLock)
 	if err != nil {
-		<-l.turn
+		<-l.sem
 	}
 	return err
 }
 
-func (l *lockFile) lockFile(ctx context.Context) error {
-	const least, most = 20 * time.Microsecond, 2 * time.Millisecond
-	var timer *time.Timer
-	for pause := least; ; pause = min(2*pause, most) {
-		locked, err := l.try()
-		if locked || err != nil {
+// pollLock calls try, with backoff, until it locks the file at path. A blocking flock(2) could not
+// be canceled, and the process that has the lock may be stopped.
+func pollLock(ctx context.Context, path string, maxDelay time.Duration, try func() (bool, error)) error {
+	for delay := 20 * time.Microsecond; ; delay = min(2*delay, maxDelay) {
+		if locked, err := try(); locked || err != nil {
 			return err
 		}
-		if timer == nil {
-			timer = time.NewTimer(pause)
-			defer timer.Stop()
-		} else {
-			timer.Reset(pause)
-		}
 		select {
-		case <-timer.C:
+		case <-time.NewTimer(delay).C:
 		case <-ctx.Done():
-			return l.busy(ctx.Err())
-		case <-l.folder.closed:
-			return locker.ErrClosed
+			return busyError(ctx, path)
 		}
 	}
 }
 
-func (l *lockFile) busy(err error) error {
-	return fmt.Errorf("%w while another process had the lock of %s", err, l.path)
+func busyError(ctx context.Context, path string) error {
+	return fmt.Errorf("%w while another process had %s locked", ctx.Err(), path)
 }
 
-// try opens the file if need be, and tries to lock it. A file that somebody has deleted is no lock any more: those
-// who come later lock another one.
-func (l *lockFile) try() (bool, error) {
+// tryLock locks the file without waiting. It reopens a deleted file, whose lock would not exclude
+// processes that start later.
+func (l *lockFile) tryLock() (bool, error) {
 	for range 3 {
-		if err := l.probe(); err != nil {
+		if err := l.open(); err != nil {
 			return false, err
 		}
 		if locked, err := flock(l.file); !locked || err != nil {
 			return false, err
 		}
-		mine, err := l.file.Stat()
+		opened, err := l.file.Stat()
 		if err != nil {
-			return false, err
+			return false, errors.Join(err, l.close())
 		}
-		if now, err := os.Stat(l.path); err == nil && os.SameFile(mine, now) {
+		if current, err := os.Stat(l.path); err == nil && os.SameFile(opened, current) {
 			return true, nil
 		}
 		if err := l.close(); err != nil {
 			return false, err
 		}
 	}
-	return false, fmt.Errorf("the lock file %s is deleted again and again: let no other program clean up the folder", l.path)
+	return false, fmt.Errorf("lock file %s keeps being deleted; exclude its directory from cleanup jobs", l.path)
 }
 
-// probe opens the file, and makes it and the folder if they are missing.
-func (l *lockFile) probe() (err error) {
+// open opens the file, creating it and its directories if necessary.
+func (l *lockFile) open() (err error) {
 	if l.file != nil {
 		return nil
 	}
-	open := func() (err error) {
-		l.file, err = l.folder.make(l.path, os.O_RDWR)
+	if l.file, err = l.dir.create(l.path, os.O_RDWR); !errors.Is(err, fs.ErrNotExist) {
 		return err
 	}
-	if err = open(); errors.Is(err, fs.ErrNotExist) {
-		if err = l.folder.prepare(); err == nil {
-			err = open()
-		}
+	if err := l.dir.prepare(); err != nil {
+		return err
 	}
+	l.file, err = l.dir.create(l.path, os.O_RDWR)
 	return err
 }
 
 func (l *lockFile) unlock() {
-	_ = unflock(l.file) // the file is open, and so it works
-	<-l.turn
+	_ = unflock(l.file) // cannot fail on an open file
+	<-l.sem
 }
 
 func (l *lockFile) close() (err error) {

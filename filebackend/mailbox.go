@@ -13,15 +13,14 @@ import (
 	"github.com/locker/locker"
 )
 
-// mailbox is a file by which other processes reach this Backend: they write the ID of a request there that was granted, or whose
-// lock was taken away. It stays locked while the Backend lives, so that its death is seen at once. One file serves all
-// locks and waits of a Backend, and nobody is woken for others.
+// mailbox is the file through which other processes notify one Backend. They append the ID of a
+// request that was granted or revoked, which wakes only that request. The Backend keeps the file
+// locked, so others can tell when it has died.
 type mailbox struct {
-	folder     *folder
-	stillHolds func(key, id string) bool
+	dir *directory
 
 	mu       sync.Mutex
-	file     *os.File // nil until it is needed
+	file     *os.File // nil until first use
 	watcher  *fsnotify.Watcher
 	requests map[string]*addressee
 	done     chan struct{} // closed when the watcher's goroutine has ended
@@ -29,25 +28,28 @@ type mailbox struct {
 	started  chan struct{} // closed when that timer has done so
 }
 
-// A holder is not watched for before it has held for this long: to end a watch costs the kernel some 10 ms, which is
-// much for a lock that is held for one.
-const unwatchedAtFirst = 30 * time.Millisecond
+// watchDelay is how long a lock is held before the mailbox is watched for its revocation. Closing a
+// watch takes Linux about 10 ms, which would dominate a short-lived process.
+const watchDelay = 30 * time.Millisecond
 
-// addressee is a request that waits, or holds a lock.
+// addressee is a waiter or holder that can be notified.
 type addressee struct {
-	req  locker.Request
-	wake chan struct{} // has room for one
-	held bool
-	told bool // mail came before it was known to be held
+	req      locker.Request
+	wake     chan struct{} // capacity 1
+	held     bool
+	notified bool // possibly before held was set
 }
 
-const mailboxPrefix = "m-"
+const (
+	mailboxPrefix = "m-"
+	mailboxLimit  = 1 << 20 // the size at which the owner truncates the file
+)
 
-func newMailbox(f *folder, stillHolds func(key, id string) bool) *mailbox {
-	return &mailbox{folder: f, stillHolds: stillHolds, requests: make(map[string]*addressee)}
+func newMailbox(d *directory) *mailbox {
+	return &mailbox{dir: d, requests: make(map[string]*addressee)}
 }
 
-// open makes the file if it is not there.
+// open creates the file if it is missing.
 func (m *mailbox) open() (err error) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -55,14 +57,14 @@ func (m *mailbox) open() (err error) {
 		if _, err := os.Stat(m.file.Name()); err == nil {
 			return nil
 		}
-		// Deleted by hand: those who wait under the old name count as dead, and ask again.
+		// The file was deleted. Waiters queued under its name will be skipped, and queue again.
 		m.stop()
 	}
 	m.file, err = m.create()
 	return err
 }
 
-// listen starts the watch. Without one, because the system has no more of them, waiters look more often.
+// listen starts the watch. If the system has no watches left, waiters poll more often instead.
 func (m *mailbox) listen() {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -81,7 +83,7 @@ func (m *mailbox) listen() {
 	go m.watch(watcher, m.file, m.done)
 }
 
-// listenSoon starts the watch a little later, unless the mailbox is closed before.
+// listenSoon calls listen after watchDelay, unless the mailbox is closed first.
 func (m *mailbox) listenSoon() {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -90,19 +92,20 @@ func (m *mailbox) listenSoon() {
 	}
 	started := make(chan struct{})
 	m.started = started
-	m.soon = time.AfterFunc(unwatchedAtFirst, func() {
+	m.soon = time.AfterFunc(watchDelay, func() {
 		defer close(started)
 		m.listen()
 	})
 }
 
-// create makes a locked file. A sweep may remove it before it is locked.
+// create returns a new, locked file. It starts over if a sweep removes the file before it is
+// locked.
 func (m *mailbox) create() (*os.File, error) {
 	for {
-		path := filepath.Join(m.folder.boot, mailboxPrefix+strings.ToLower(rand.Text()))
-		file, err := m.folder.make(path, os.O_RDWR|os.O_EXCL)
+		path := filepath.Join(m.dir.boot, mailboxPrefix+strings.ToLower(rand.Text()))
+		file, err := m.dir.create(path, os.O_RDWR|os.O_EXCL)
 		if os.IsNotExist(err) {
-			if err = m.folder.prepare(); err == nil {
+			if err = m.dir.prepare(); err == nil {
 				continue
 			}
 		}
@@ -112,7 +115,7 @@ func (m *mailbox) create() (*os.File, error) {
 		locked, err := flock(file)
 		if err == nil && locked {
 			if _, err = os.Stat(path); err == nil {
-				if err = m.folder.outliveOthers(); err == nil {
+				if err = m.dir.removeStaleBoots(); err == nil {
 					return file, nil
 				}
 			}
@@ -125,24 +128,24 @@ func (m *mailbox) create() (*os.File, error) {
 	}
 }
 
-// watch reads what comes until the watcher is closed.
+// watch delivers notifications until the watcher is closed.
 func (m *mailbox) watch(watcher *fsnotify.Watcher, file *os.File, done chan<- struct{}) {
 	defer close(done)
 	var rest string
 	buffer := make([]byte, 4096)
 	for {
-		for { // also at first: there may be mail from before the watch
-			n, _ := file.Read(buffer) // at the end of the file there is no more
+		for { // the first pass reads what arrived before the watch began
+			n, _ := file.Read(buffer)
 			if n == 0 {
 				break
 			}
 			lines := strings.Split(rest+string(buffer[:n]), "\n")
 			rest = lines[len(lines)-1]
 			for _, id := range lines[:len(lines)-1] {
-				m.to(id)
+				m.deliver(id)
 			}
 		}
-		m.empty(file)
+		m.truncate(file)
 		select {
 		case _, ok := <-watcher.Events:
 			if !ok {
@@ -152,32 +155,31 @@ func (m *mailbox) watch(watcher *fsnotify.Watcher, file *os.File, done chan<- st
 			if !ok {
 				return
 			}
-			m.toAll()
+			m.deliverAll()
 		}
 	}
 }
 
-// empty keeps the file from growing for ever. What is written meanwhile may be lost, so all look.
-func (m *mailbox) empty(file *os.File) {
-	const most = 1 << 20
-	if info, err := file.Stat(); err != nil || info.Size() < most {
+// truncate empties a full mailbox. That can drop a concurrent write, so it notifies every request.
+func (m *mailbox) truncate(file *os.File) {
+	if info, err := file.Stat(); err != nil || info.Size() < mailboxLimit {
 		return
 	}
 	if file.Truncate(0) == nil {
 		_, _ = file.Seek(0, 0)
-		m.toAll()
+		m.deliverAll()
 	}
 }
 
-// to delivers mail to one request.
-func (m *mailbox) to(id string) {
+// deliver notifies one request.
+func (m *mailbox) deliver(id string) {
 	m.mu.Lock()
 	a := m.requests[id]
 	if a == nil {
 		m.mu.Unlock()
 		return
 	}
-	a.told = true
+	a.notified = true
 	select {
 	case a.wake <- struct{}{}:
 	default:
@@ -185,11 +187,11 @@ func (m *mailbox) to(id string) {
 	held := a.held
 	m.mu.Unlock()
 	if held {
-		m.look(id, a)
+		m.reportLoss(id, a)
 	}
 }
 
-func (m *mailbox) toAll() {
+func (m *mailbox) deliverAll() {
 	m.mu.Lock()
 	ids := make([]string, 0, len(m.requests))
 	for id := range m.requests {
@@ -197,13 +199,16 @@ func (m *mailbox) toAll() {
 	}
 	m.mu.Unlock()
 	for _, id := range ids {
-		m.to(id)
+		m.deliver(id)
 	}
 }
 
-// look tells the holder of a lock if it was taken away.
-func (m *mailbox) look(id string, a *addressee) {
-	if a.req.Lost == nil || m.stillHolds(a.req.Key, id) {
+// reportLoss calls the holder's Lost function if the state file shows that it lost the lock.
+func (m *mailbox) reportLoss(id string, a *addressee) {
+	if a.req.Lost == nil {
+		return
+	}
+	if s, err := load(m.dir.stateFile(a.req.Key), a.req.Key); err != nil || s.heldBy(id) {
 		return
 	}
 	m.mu.Lock()
@@ -229,7 +234,7 @@ func (m *mailbox) remove(id string) {
 	delete(m.requests, id)
 }
 
-// granted notes that a request holds its lock, which mail may already have taken away again.
+// granted records that a request holds its lock, and checks whether it was already revoked.
 func (m *mailbox) granted(id string) {
 	m.mu.Lock()
 	a := m.requests[id]
@@ -238,7 +243,7 @@ func (m *mailbox) granted(id string) {
 		return
 	}
 	a.held = true
-	told := a.told
+	notified := a.notified
 	if a.req.Lost == nil {
 		delete(m.requests, id)
 	}
@@ -246,12 +251,12 @@ func (m *mailbox) granted(id string) {
 	if a.req.Lost != nil {
 		m.listenSoon()
 	}
-	if told {
-		m.look(id, a)
+	if notified {
+		m.reportLoss(id, a)
 	}
 }
 
-// wake gets a value when the request has mail.
+// wake returns a channel that receives a value when the request is notified.
 func (m *mailbox) wake(id string) <-chan struct{} {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -261,7 +266,7 @@ func (m *mailbox) wake(id string) <-chan struct{} {
 	return nil
 }
 
-// name is the file's name for those who write, or "".
+// name returns the name of the file, or "" if there is none yet.
 func (m *mailbox) name() string {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -277,7 +282,8 @@ func (m *mailbox) watched() bool {
 	return m.watcher != nil
 }
 
-// stop ends the watch and removes the file. m.mu is held, but not while the goroutine ends, which may need it.
+// stop ends the watch and removes the file. The caller holds m.mu, which stop releases while it
+// waits for the goroutines.
 func (m *mailbox) stop() {
 	watcher, file, done := m.watcher, m.file, m.done
 	m.watcher, m.file, m.done = nil, nil, nil
@@ -301,10 +307,9 @@ func (m *mailbox) stop() {
 	}
 }
 
-func (m *mailbox) close() error {
+func (m *mailbox) close() {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	m.stop()
 	clear(m.requests)
-	return nil
 }

@@ -8,42 +8,46 @@ import (
 	"errors"
 	"fmt"
 	"hash/crc32"
-	"io"
 	"io/fs"
-	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"time"
 
 	"github.com/locker/locker"
 )
 
-// state is what the file of one lock says. The file is there while somebody holds the lock.
+// state is the content of a lock's state file. A free lock has no file.
 type state struct {
 	Key    string  `json:"key"`
 	Holder *grant  `json:"holder,omitempty"`
-	Queue  []entry `json:"queue,omitempty"` // first come, first served
-
-	found bool // there is a file
+	Queue  []entry `json:"queue,omitempty"` // in order of arrival
 }
 
-// entry is a request.
+// entry is a stored request.
 type entry struct {
 	ID      string        `json:"id"`
 	Label   string        `json:"label,omitempty"`
 	TTL     time.Duration `json:"ttl_ns"`
-	Mailbox string        `json:"mailbox,omitempty"` // of the process that asks
+	Mailbox string        `json:"mailbox,omitempty"` // the file name of the requester's mailbox
 }
 
 // grant is a request that was granted.
 type grant struct {
 	entry
 	Token uint64        `json:"token"`
-	Since int64         `json:"since_unix_us"` // for people
+	Since int64         `json:"since_unix_us"` // for display only
 	Until time.Duration `json:"until_boot_ns"` // on the boot clock
 }
 
-// The first line of a state file: what it is, its version, and the CRC-32 of the rest.
+// start returns when the lease began, on this process's monotonic clock. That clock is read first,
+// so a delay or a suspend can only make the result too early, which is safe.
+func (g *grant) start() time.Time {
+	mono := time.Now()
+	return mono.Add(-(bootNow() - (g.Until - g.TTL)))
+}
+
+// A state file's first line holds the magic word, the format version and the CRC-32 of the JSON.
 const (
 	magic   = "locker-state"
 	version = 1
@@ -57,14 +61,11 @@ func (s *state) encode() ([]byte, error) {
 	return fmt.Appendf(nil, "%s %d %08x\n%s\n", magic, version, crc32.ChecksumIEEE(body), body), nil
 }
 
-// damage is an error that stays until somebody has repaired the folder.
-type damage struct{ error }
-
-// decode reads a state file of a key, or of any if key is "". It never takes damage for a lock that is free.
+// decode parses a state file. A damaged file is an error, never a free lock.
 func decode(path, key string, text []byte) (*state, error) {
 	damaged := func(why string) error {
-		return damage{fmt.Errorf("the state file %s is damaged (%s), so that nobody can tell who holds this lock: "+
-			"make sure that no process works under it, then delete the file", path, why)}
+		return damageError{fmt.Errorf("state file %s is damaged (%s); "+
+			"make sure that no process holds the lock, then delete the file", path, why)}
 	}
 	head, body, _ := bytes.Cut(text, []byte("\n"))
 	body = bytes.TrimSuffix(body, []byte("\n"))
@@ -72,21 +73,21 @@ func decode(path, key string, text []byte) (*state, error) {
 	var written int
 	var sum uint32
 	if n, _ := fmt.Sscanf(string(head), "%s %d %x", &word, &written, &sum); n < 2 || word != magic {
-		return nil, damaged("it does not begin like one")
+		return nil, damaged("invalid header")
 	}
 	if written > version {
-		return nil, damage{fmt.Errorf("the state file %s has the format %d of a later version of locker, and this one knows %d: "+
+		return nil, damageError{fmt.Errorf("state file %s is from a later version of locker (format %d, supported: %d); "+
 			"update this program", path, written, version)}
 	}
 	if crc32.ChecksumIEEE(body) != sum {
-		return nil, damaged("its checksum is wrong")
+		return nil, damaged("checksum mismatch")
 	}
-	s := &state{found: true}
+	s := new(state)
 	if err := json.Unmarshal(body, s); err != nil {
 		return nil, damaged(err.Error())
 	}
 	if key != "" && s.Key != key || filepath.Base(path) != fileOf(s.Key) {
-		return nil, damaged("it is that of another lock")
+		return nil, damaged("it belongs to another key")
 	}
 	return s, nil
 }
@@ -97,7 +98,8 @@ const (
 	tempSuffix  = ".tmp"
 )
 
-// fileOf is the name of a key's file. It begins with what it can show of the key, for people, and a 128-bit hash of all.
+// fileOf returns the name of a key's state file: a readable part and a 128-bit hash. The hash keeps
+// keys apart even if the file system ignores case or normalizes Unicode.
 func fileOf(key string) string {
 	readable := strings.Map(func(r rune) rune {
 		if 'a' <= r && r <= 'z' || 'A' <= r && r <= 'Z' || '0' <= r && r <= '9' || r == '_' {
@@ -105,22 +107,17 @@ func fileOf(key string) string {
 		}
 		return '-'
 	}, key)
-	return statePrefix + readable[:min(len(readable), 40)] + "-" + hashOf(key) + stateSuffix
-}
-
-// hashOf is what tells keys apart: 32 hexadecimal digits.
-func hashOf(key string) string {
 	sum := sha256.Sum256([]byte(key))
-	return hex.EncodeToString(sum[:16])
+	return statePrefix + readable[:min(len(readable), 40)] + "-" + hex.EncodeToString(sum[:16]) + stateSuffix
 }
 
-// hashIn is the hash in the name of a state file, or of a temporary one.
+// hashIn returns the hash in the name of a state file or its temporary file.
 func hashIn(file string) string {
 	stem, _, _ := strings.Cut(file, ".")
 	return stem[strings.LastIndexByte(stem, '-')+1:]
 }
 
-// load reads a state file. Without a file the lock is free.
+// load reads the state file of key, or of any key if key is empty.
 func load(path, key string) (*state, error) {
 	text, err := readFile(path)
 	if errors.Is(err, fs.ErrNotExist) {
@@ -132,26 +129,19 @@ func load(path, key string) (*state, error) {
 	return decode(path, key, text)
 }
 
-func readFile(path string) ([]byte, error) {
-	file, err := openFile(path, os.O_RDONLY, 0)
-	if err != nil {
-		return nil, err
-	}
-	defer file.Close()
-	return io.ReadAll(file)
-}
-
 func (s *state) heldAt(now time.Duration) bool { return s.Holder != nil && s.Holder.Until > now }
 
-// place is that of a request in the queue of a lock that is held, or nil.
-func (s *state) place(req locker.Request, now time.Duration) *place {
-	if !s.heldAt(now) {
-		return nil
-	}
-	for i, e := range s.Queue {
-		if e.ID == req.ID {
-			return &place{held: *s.heldError(now), number: i}
-		}
+func (s *state) heldBy(id string) bool { return s.Holder != nil && s.Holder.ID == id }
+
+// index returns a request's index in the queue, or -1.
+func (s *state) index(id string) int {
+	return slices.IndexFunc(s.Queue, func(e entry) bool { return e.ID == id })
+}
+
+// position returns nil unless the request is queued behind an unexpired lease.
+func (s *state) position(id string, now time.Duration) *position {
+	if i := s.index(id); i >= 0 && s.heldAt(now) {
+		return &position{held: s.heldError(now), index: i}
 	}
 	return nil
 }

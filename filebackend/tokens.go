@@ -10,21 +10,23 @@ import (
 	"time"
 )
 
-// Tokens are counted in two steps. The file tokens says up to which number they may have been given out; it is written with
-// fsync, and each stripe takes a block of numbers from it at a time. Within its block a stripe counts in its lock file, without
-// fsync: that file does not outlive the boot, and after a crash the rest of the block is never used. A key
-// always has the same stripe, so its tokens grow.
+// Tokens are issued at two levels. The file "tokens" holds the highest reserved token and is
+// written with fsync. Each stripe reserves a block from it, and counts through the block in its own
+// lock file without fsync. A reboot discards that file and the rest of the block. A key always maps
+// to the same stripe, so its tokens increase.
 
 const (
-	block    = 1 << 8 // few: all stripes together are at most 4 ms ahead of the clock then, when the folder is deleted
+	// If the directory is deleted, tokens restart at the Unix time in microseconds. Small blocks keep
+	// the stripes at most 4 ms ahead of that time.
+	block    = 1 << 8
 	maxToken = 1 << 53
 )
 
-// counter is what a stripe's lock file says. Its length is fixed, so that it is overwritten by one write within one page, which
-// a killed process makes or does not make.
+// counter is the format of a stripe's lock file: the last token issued and the end of the block.
+// Its fixed length lets one write replace it, even if the process is killed.
 const counter = "%016d %016d\n"
 
-// nextToken gives out a number, for who has the stripe's lock.
+// nextToken issues a token. The caller must hold the stripe's lock.
 func (l *lockFile) nextToken(ctx context.Context) (uint64, error) {
 	var last, limit uint64
 	text := make([]byte, len(fmt.Sprintf(counter, 0, 0)))
@@ -35,12 +37,12 @@ func (l *lockFile) nextToken(ctx context.Context) (uint64, error) {
 		return 0, err
 	default:
 		if _, err := fmt.Sscanf(string(text), counter, &last, &limit); err != nil || n < len(text) || last > limit {
-			return 0, damage{fmt.Errorf("the file %s is damaged: end all processes that use the folder, then delete the folder %s; tokens go on growing",
-				l.path, l.folder.boot)}
+			return 0, damageError{fmt.Errorf("token counter %s is damaged; stop all processes that use these locks, "+
+				"then delete %s (tokens keep increasing)", l.path, l.dir.boot)}
 		}
 	}
 	if last == limit {
-		if last, err = l.folder.reserveBlock(ctx); err != nil {
+		if last, err = l.dir.reserveBlock(ctx); err != nil {
 			return 0, err
 		}
 		limit = last + block
@@ -52,13 +54,13 @@ func (l *lockFile) nextToken(ctx context.Context) (uint64, error) {
 
 const tokensFile = "locker-tokens 1 %d\n"
 
-// reserveBlock takes a block of numbers that were never given out, and returns the one before the first.
-func (f *folder) reserveBlock(ctx context.Context) (uint64, error) {
-	if err := f.reserve.lock(ctx); err != nil {
+// reserveBlock reserves a block of unused tokens and returns the number just below it.
+func (d *directory) reserveBlock(ctx context.Context) (uint64, error) {
+	if err := d.tokensLock.lock(ctx); err != nil {
 		return 0, err
 	}
-	defer f.reserve.unlock()
-	path := filepath.Join(f.path, "tokens")
+	defer d.tokensLock.unlock()
+	path := filepath.Join(d.path, "tokens")
 	text, err := readFile(path)
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return 0, err
@@ -66,17 +68,17 @@ func (f *folder) reserveBlock(ctx context.Context) (uint64, error) {
 	var next uint64
 	if err == nil {
 		if _, err := fmt.Sscanf(string(text), tokensFile, &next); err != nil || next == 0 {
-			return 0, damage{fmt.Errorf("the file %s is damaged, or of a later version of locker: update this program, or delete the file; "+
-				"tokens then begin at the time of day, above all before if the clock was never set back", path)}
+			return 0, damageError{fmt.Errorf("token file %s is damaged or from a later version of locker; "+
+				"update this program, or delete the file (tokens keep increasing unless the clock was set back)", path)}
 		}
 	}
-	if day := uint64(time.Now().UnixMicro()); day < maxToken/2 {
-		next = max(next, day)
+	if now := uint64(time.Now().UnixMicro()); now < maxToken/2 {
+		next = max(next, now)
 	}
 	if next > maxToken-block {
-		return 0, damage{fmt.Errorf("the file %s says that tokens are used up: delete it, they then begin at the time of day", path)}
+		return 0, damageError{fmt.Errorf("token file %s is exhausted; delete it to restart tokens from the clock", path)}
 	}
-	if err := f.atomicWrite(path, path+tempSuffix, fmt.Appendf(nil, tokensFile, next+block)); err != nil {
+	if err := d.writeDurably(path, path+tempSuffix, fmt.Appendf(nil, tokensFile, next+block)); err != nil {
 		return 0, err
 	}
 	return next, nil

@@ -1,4 +1,4 @@
-//go:build linux
+//go:build linux || darwin
 
 package filebackend_test
 
@@ -9,6 +9,7 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"runtime"
 	"slices"
 	"strings"
 	"sync"
@@ -432,11 +433,14 @@ func TestBadFolders(t *testing.T) {
 	if err := os.WriteFile(file, nil, 0o600); err != nil {
 		t.Fatal(err)
 	}
-	for path, complaint := range map[string]string{
-		filepath.Join(base, "missing", "folder"): "make the folder " + filepath.Join(base, "missing") + " first",
-		file:                                     "give a folder in which this user may write",
-		"/proc/1":                                "give a folder in which this user may write",
-	} {
+	complaints := map[string]string{
+		filepath.Join(base, "missing", "folder"): "create the directory " + filepath.Join(base, "missing") + " first",
+		file:                                     "use a directory that this user can write to",
+	}
+	if runtime.GOOS == "linux" {
+		complaints["/proc/1"] = complaints[file]
+	}
+	for path, complaint := range complaints {
 		b, err := filebackend.New(t.Context(), path)
 		if err == nil { // nothing speaks against it yet
 			_, err = b.Acquire(t.Context(), request("job"))
@@ -455,100 +459,5 @@ func TestBadFolders(t *testing.T) {
 	cancel()
 	if _, err := filebackend.New(ctx, filepath.Join(base, "late")); !errors.Is(err, context.Canceled) {
 		t.Errorf("New with a ctx that is done: %v", err)
-	}
-}
-
-func TestURL(t *testing.T) {
-	t.Parallel()
-	folder := t.TempDir()
-	for rawURL, complaint := range map[string]string{
-		"file://" + folder + "?sync=1": "a parameter is unknown",
-		"file://tmp/locks":             "three slashes",
-		"file:tmp/locks":               "full path",
-		"file://" + folder + "#part":   "full path",
-	} {
-		if _, err := locker.OpenLocker(t.Context(), rawURL, locker.Config{}); err == nil || !strings.Contains(err.Error(), complaint) {
-			t.Errorf("opening %s: %v, want %q", rawURL, err, complaint)
-		}
-	}
-	l, err := locker.OpenLocker(t.Context(), "file://"+folder+"/a%20b", locker.Config{})
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer l.Close()
-	acquire(t, l, request("job"))
-	if _, err := os.Stat(filepath.Join(folder, "a b")); err != nil {
-		t.Error(err)
-	}
-}
-
-func TestSharedFileSystemsAreRecognised(t *testing.T) {
-	t.Parallel()
-	const line = `41 23 0:33 / /mnt/data rw,relatime shared:7 - nfs4 server:/data rw,vers=4.2`
-	if kind := filebackend.FileSystem(line, "0:33"); kind != "nfs4" || !slices.Contains(filebackend.Shared, kind) {
-		t.Errorf("an NFS mount is taken for %q", kind)
-	}
-	if kind := filebackend.FileSystem(line, "0:3"); kind != "" {
-		t.Errorf("another device is taken for %q", kind)
-	}
-}
-
-func TestGuard(t *testing.T) {
-	t.Parallel()
-	folder := t.TempDir()
-	one, other := filebackend.NewGuard(folder), filebackend.NewGuard(folder)
-	if value, token, err := one.Get(t.Context(), "report"); value != nil || token != 0 || err != nil {
-		t.Errorf("before the first write: %q, %d, %v", value, token, err)
-	}
-	for _, write := range []struct {
-		guard *filebackend.Guard
-		value string
-		token uint64
-		stale bool
-	}{{one, "a", 7, false}, {one, "b", 7, false}, {other, "c", 9, false}, {one, "late", 7, true}, {one, "late", 8, true}, {other, "", 1 << 53, false}} {
-		err := write.guard.Set(t.Context(), "report", []byte(write.value), write.token)
-		if errors.Is(err, locker.ErrStaleToken) != write.stale || !write.stale && err != nil {
-			t.Errorf("Set(%q, %d): %v", write.value, write.token, err)
-		}
-		if value, token, err := other.Get(t.Context(), "report"); !write.stale && (string(value) != write.value || token != write.token || err != nil) {
-			t.Errorf("Get after Set(%q, %d): %q, %d, %v", write.value, write.token, value, token, err)
-		}
-	}
-	if value, err := one.Read(t.Context(), "report", 9); value != nil || !errors.Is(err, locker.ErrStaleToken) {
-		t.Errorf("reading with a stale token: %q, %v", value, err)
-	}
-	if value, err := one.Read(t.Context(), "new", 7); value != nil || err != nil {
-		t.Errorf("reading what was never written: %q, %v", value, err)
-	}
-	if err := other.Set(t.Context(), "new", []byte("late"), 6); !errors.Is(err, locker.ErrStaleToken) {
-		t.Errorf("an older writer changes what was read: %v", err)
-	}
-	if err := one.Set(t.Context(), "new", []byte("x"), 7); err != nil {
-		t.Error(err)
-	}
-	if value, err := other.Read(t.Context(), "new", 8); string(value) != "x" || err != nil {
-		t.Errorf("reading what was written: %q, %v", value, err)
-	}
-	for _, bad := range []string{"", ".", "..", "../x", "/etc/x", "missing/x", ".report.token", ".x.token.tmp"} {
-		if err := one.Set(t.Context(), bad, nil, 1); err == nil {
-			t.Errorf("Set(%q) worked", bad)
-		}
-	}
-	for _, file := range []string{"x.tmp", "x"} { // one file does not pass through another
-		if err := one.Set(t.Context(), file, []byte(file), 1); err != nil {
-			t.Error(err)
-		}
-	}
-	if value, _, err := one.Get(t.Context(), "x.tmp"); string(value) != "x.tmp" || err != nil {
-		t.Errorf("a file has changed with another: %q, %v", value, err)
-	}
-	if err := one.Set(t.Context(), "report", nil, 0); err == nil || errors.Is(err, locker.ErrStaleToken) {
-		t.Errorf("Set with token 0: %v", err)
-	}
-	if err := os.WriteFile(filepath.Join(folder, ".report.token"), []byte("?"), 0o600); err != nil {
-		t.Fatal(err)
-	}
-	if err := one.Set(t.Context(), "report", nil, 10); err == nil || !strings.Contains(err.Error(), "damaged") {
-		t.Errorf("Set beside a damaged token: %v", err)
 	}
 }

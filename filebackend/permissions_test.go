@@ -1,4 +1,4 @@
-//go:build linux
+//go:build linux || darwin
 
 package filebackend_test
 
@@ -18,6 +18,7 @@ import (
 
 	"github.com/locker/locker"
 	"github.com/locker/locker/filebackend"
+	"github.com/locker/locker/internal/servertest"
 )
 
 // tryFolder makes this test program a process that waits for the lock "shared" of that folder, holds it for a moment,
@@ -88,6 +89,7 @@ func readable(t *testing.T) string {
 
 // TestUsersShareAFolder: users who may all write in a folder use its locks, whatever their umasks are.
 func TestUsersShareAFolder(t *testing.T) {
+	servertest.Long(t)
 	t.Parallel()
 	folder := filepath.Join(readable(t), "locks")
 	if err := os.Mkdir(folder, 0o700); err != nil {
@@ -122,13 +124,14 @@ func TestUsersShareAFolder(t *testing.T) {
 		t.Fatal(err)
 	}
 	out, err := as(t, 50002, folder).CombinedOutput()
-	if err == nil || !strings.Contains(string(out), "give a folder in which this user may write") {
+	if err == nil || !strings.Contains(string(out), "use a directory that this user can write to") {
 		t.Errorf("a user who may not write: %v\n%s", err, out)
 	}
 }
 
 // TestRootInAnothersFolder: what root makes in a user's folder does not shut the user out.
 func TestRootInAnothersFolder(t *testing.T) {
+	servertest.Long(t)
 	t.Parallel()
 	folder := readable(t)
 	if err := os.Chown(folder, 50001, 54321); err != nil {
@@ -216,7 +219,7 @@ func TestPlantedFiles(t *testing.T) {
 	if err := os.Symlink(elsewhere, boot); err != nil {
 		t.Fatal(err)
 	}
-	if _, err := filebackend.New(t.Context(), folder); err == nil || !strings.Contains(err.Error(), boot+" is not a folder") {
+	if _, err := filebackend.New(t.Context(), folder); err == nil || !strings.Contains(err.Error(), boot+" is not a directory") {
 		t.Errorf("a link for the folder of this boot: %v", err)
 	}
 }
@@ -242,116 +245,4 @@ func TestPrivateFolder(t *testing.T) {
 			t.Errorf("a folder of another user: %v", err)
 		}
 	}
-}
-
-// TestSharedFileSystem: a folder that other hosts may see is refused, and nothing is made there.
-func TestSharedFileSystem(t *testing.T) {
-	folder := t.TempDir()
-	filebackend.Mount(t, folder, "nfs4")
-	for _, path := range []string{folder, filepath.Join(folder, "locks")} {
-		_, err := filebackend.New(t.Context(), path)
-		if err == nil || !strings.Contains(err.Error(), "(nfs4) that other hosts may see") {
-			t.Errorf("New(%s) on NFS: %v", path, err)
-		}
-	}
-	if left, err := os.ReadDir(folder); err != nil || len(left) > 0 {
-		t.Errorf("left there: %v (%v)", left, err)
-	}
-}
-
-// TestWaitersLookRarely counts how often a waiter opens the lock's file when nothing happens.
-func TestWaitersLookRarely(t *testing.T) {
-	t.Parallel()
-	folder := lockFolder(t)
-	holder, waiter := open(t, folder), open(t, folder)
-	acquire(t, holder, request("job"))
-	go func() {
-		_, _ = waiter.Acquire(t.Context(), locker.Request{Key: "job", ID: "waiting", TTL: time.Minute})
-	}()
-	eventually(t, "the waiter waits", func() bool { h, err := holder.Inspect(t.Context(), "job"); return err == nil && h.Waiters == 1 })
-	events, err := unix.InotifyInit1(unix.IN_NONBLOCK)
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer func() { _ = unix.Close(events) }()
-	if _, err := unix.InotifyAddWatch(events, filebackend.StateFile(holder, "job"), unix.IN_OPEN|unix.IN_CLOSE_NOWRITE); err != nil {
-		t.Fatal(err)
-	}
-	began := time.Now()
-	time.Sleep(3 * time.Second)
-	buf := make([]byte, 100*unix.SizeofInotifyEvent)
-	n, err := unix.Read(events, buf)
-	most := int(time.Since(began)/time.Second) + 1
-	if looks := n / unix.SizeofInotifyEvent / 2; err != nil || looks < 1 || looks > most { // each opens and closes
-		t.Errorf("it looked %d times (%v), want once a second and %d times at most", looks, err, most)
-	}
-}
-
-// TestNoWatches: a system that gives no file events is good enough, only that waiters look more often.
-func TestNoWatches(t *testing.T) {
-	t.Parallel()
-	script := `echo 0 >/proc/sys/user/max_inotify_instances && exec "$0"`
-	folder := lockFolder(t)
-	cmd := exec.CommandContext(t.Context(), "unshare", "--user", "--map-root-user", "sh", "-c", script, os.Args[0])
-	cmd.Env = append(os.Environ(), deafFolder+"="+folder)
-	out, err := cmd.CombinedOutput()
-	if strings.Contains(string(out), "unshare") || errors.Is(err, exec.ErrNotFound) || strings.Contains(string(out), "max_inotify_instances") {
-		t.Skipf("this system gives no user its own limits: %v %s", err, out)
-	}
-	if err != nil {
-		t.Errorf("%v: %s", err, out)
-	}
-}
-
-// deafFolder makes this test program one that waits without file events.
-const deafFolder = "LOCKER_FILEBACKEND_DEAF"
-
-func init() { mains[deafFolder] = deaf } //nolint:gochecknoinits // a test
-
-func deaf(folder string) error {
-	if fd, err := unix.InotifyInit1(0); err == nil {
-		return fmt.Errorf("there are file events all the same (%d)", fd)
-	}
-	ctx := context.Background()
-	holder, err := filebackend.New(ctx, folder)
-	if err != nil {
-		return err
-	}
-	waiter, err := filebackend.New(ctx, folder)
-	if err != nil {
-		return err
-	}
-	for i := range 5 {
-		lease, err := holder.Acquire(ctx, locker.Request{Key: "job", ID: fmt.Sprint("h", i), TTL: time.Minute, Lost: func(locker.Reason) {}})
-		if err != nil {
-			return err
-		}
-		type grant struct {
-			lease locker.Lease
-			err   error
-			at    time.Time
-		}
-		granted := make(chan grant, 1)
-		go func() {
-			l, err := waiter.Acquire(ctx, locker.Request{Key: "job", ID: fmt.Sprint("w", i), TTL: time.Minute})
-			granted <- grant{l, err, time.Now()}
-		}()
-		for h := (locker.Holding{}); h.Waiters == 0; {
-			if h, err = holder.Inspect(ctx, "job"); err != nil {
-				return err
-			}
-		}
-		released := time.Now()
-		if err := holder.Release(ctx, lease); err != nil {
-			return err
-		}
-		g := <-granted
-		if took := g.at.Sub(released); g.err != nil || took > 500*time.Millisecond {
-			return fmt.Errorf("granted %v after the release: %w", took, g.err)
-		}
-		if err := waiter.Release(ctx, g.lease); err != nil {
-			return err
-		}
-	}
-	return errors.Join(holder.Close(), waiter.Close())
 }

@@ -1,0 +1,92 @@
+package filebackend
+
+import (
+	"context"
+	"errors"
+	"iter"
+	"time"
+
+	"github.com/locker/locker"
+)
+
+// Inspect implements [locker.Inspector].
+func (b *Backend) Inspect(ctx context.Context, key string) (h locker.Holding, err error) {
+	err = b.call(ctx, "inspect", key, func(ctx context.Context) error {
+		s, err := b.dir.read(ctx, key)
+		if err == nil {
+			h = b.holding(s)
+		}
+		return err
+	})
+	return h, err
+}
+
+func (b *Backend) holding(s *state) locker.Holding {
+	h := locker.Holding{Key: s.Key}
+	for _, e := range s.Queue {
+		if b.dir.alive(e) {
+			h.Waiters++
+		}
+	}
+	if now := bootNow(); s.heldAt(now) {
+		h.ID, h.Holder, h.Token = s.Holder.ID, s.Holder.Label, s.Holder.Token
+		h.Since, h.Remaining = time.UnixMicro(s.Holder.Since), s.Holder.Until-now
+	}
+	return h
+}
+
+// Break implements [locker.Breaker]. A running holder is notified at once.
+func (b *Backend) Break(ctx context.Context, held locker.Holding) error {
+	return b.call(ctx, "break", held.Key, func(ctx context.Context) error {
+		if s, err := b.dir.read(ctx, held.Key); err == nil && s.Holder == nil {
+			return locker.ErrLost // an update would create the directory
+		}
+		return b.dir.update(ctx, held.Key, func(t *txn) error {
+			if t.Holder == nil || held.Token == 0 || t.Holder.Token != held.Token {
+				return locker.ErrLost
+			}
+			t.notify = append(t.notify, t.Holder.entry)
+			t.free()
+			return nil
+		})
+	})
+}
+
+// List implements [locker.Lister]. If some state files are unreadable, it yields the other locks
+// and then one error.
+func (b *Backend) List(ctx context.Context) iter.Seq2[locker.Holding, error] {
+	return func(yield func(locker.Holding, error) bool) {
+		var held []locker.Holding
+		err := b.call(ctx, "list", "", func(ctx context.Context) (err error) {
+			held, err = b.list(ctx)
+			return err
+		})
+		for _, h := range held { // outside the gate, because the loop's body may call Close
+			if !yield(h, nil) {
+				return
+			}
+		}
+		if err != nil {
+			yield(locker.Holding{}, err)
+		}
+	}
+}
+
+func (b *Backend) list(ctx context.Context) (held []locker.Holding, _ error) {
+	paths, err := b.dir.stateFiles()
+	if err != nil {
+		return nil, err
+	}
+	var errs []error
+	for _, path := range paths {
+		if err := ctx.Err(); err != nil {
+			return nil, err
+		}
+		if s, err := b.dir.readPath(ctx, path, ""); err != nil {
+			errs = append(errs, err)
+		} else if h := b.holding(s); h.Token != 0 {
+			held = append(held, h)
+		}
+	}
+	return held, errors.Join(errs...)
+}

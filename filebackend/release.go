@@ -1,0 +1,58 @@
+package filebackend
+
+import (
+	"context"
+	"errors"
+	"io/fs"
+	"syscall"
+
+	"github.com/locker/locker"
+)
+
+// Release implements [locker.Locker].
+func (b *Backend) Release(ctx context.Context, lease locker.Lease) error {
+	return b.call(ctx, "release", lease.Key, func(ctx context.Context) error {
+		if lease.Token == 0 && lease.State == nil {
+			return b.withdraw(ctx, lease)
+		}
+		s, err := b.stateOf(lease)
+		if err != nil || s.released.Load() {
+			return err
+		}
+		if err := b.release(ctx, lease); err != nil {
+			return err
+		}
+		s.released.Store(true)
+		return nil
+	})
+}
+
+// withdraw cleans up after an Acquire whose outcome is unknown.
+func (b *Backend) withdraw(ctx context.Context, lease locker.Lease) error {
+	b.finished.Add(lease.ID) // refuses the request if it is still on its way
+	if err := b.release(ctx, lease); !needsRepair(err) {
+		return err
+	}
+	return nil // retrying cannot help, and whatever the request left expires with its TTL
+}
+
+// release removes a request from the lock, whether it holds or waits.
+func (b *Backend) release(ctx context.Context, lease locker.Lease) error {
+	b.mail.remove(lease.ID) // first, so that the release is not reported as a loss
+	return b.dir.update(ctx, lease.Key, func(t *txn) error {
+		if t.heldBy(lease.ID) {
+			t.free()
+		} else if !t.dequeue(lease.ID) && !b.finished.Has(lease.ID) {
+			return locker.ErrLost
+		}
+		t.onCommit = func() { b.finished.Add(lease.ID) }
+		return nil
+	})
+}
+
+// needsRepair reports whether err will persist until an operator fixes the directory.
+func needsRepair(err error) bool {
+	return isDamage(err) || errors.Is(err, fs.ErrPermission) || errors.Is(err, fs.ErrNotExist) ||
+		errors.Is(err, syscall.EROFS) || errors.Is(err, syscall.ENOTDIR) ||
+		errors.Is(err, syscall.ENOSPC) || errors.Is(err, syscall.EDQUOT)
+}

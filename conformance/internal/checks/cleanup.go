@@ -31,7 +31,7 @@ var cleanupChecks = []check{
 		run:    cancelWaiting,
 	},
 	{
-		name:   "canceled-before",
+		name:   "cancelled-before",
 		clause: "A call whose context has already ended sends nothing.",
 		run:    canceledBefore,
 	},

@@ -133,7 +133,7 @@ func command(ctx context.Context, args []string, out, errs io.Writer) int {
 func choose(args []string, url, names string, s *settings) (starts []starter, err error) {
 	switch {
 	case runtime.GOOS != "linux":
-		return nil, errors.New("Linux is required: workers must share a clock that includes suspended time")
+		return nil, errors.New("requires Linux: workers must share a clock that includes suspended time")
 	case len(args) > 0:
 		return nil, fmt.Errorf("unexpected argument %q", args[0])
 	case url != "" && names != "":

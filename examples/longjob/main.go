@@ -50,9 +50,9 @@ func run(ctx context.Context, out io.Writer) error {
 	}
 	defer b.Close()
 
-	successor := func(_ context.Context, lock *locker.Lock) error {
+	successor := func(ctx context.Context, lock *locker.Lock) error {
 		say("B acquires the lock with token %d", lock.Token())
-		return nil
+		return ctx.Err()
 	}
 	successorDone := make(chan error, 1)
 

@@ -2,6 +2,7 @@ package pgbackend
 
 import (
 	"context"
+	"errors"
 
 	"github.com/locker/locker"
 	"github.com/locker/locker/internal/backend/pgurl"
@@ -30,8 +31,11 @@ func open(ctx context.Context, cfg locker.Config) (locker.Locker, error) {
 	}
 	opts.WithoutDDL = !ddl
 	b, err := New(ctx, config, opts)
-	if err != nil {
-		return nil, wrap("open", "", pgurl.Explain(err, cfg.URL.Query(), params))
+	if err == nil {
+		return b, nil
 	}
-	return b, nil
+	if explained := pgurl.Explain(err, cfg.URL.Query(), params); !errors.Is(explained, err) {
+		return nil, wrap("open", "", explained)
+	}
+	return nil, err
 }

@@ -61,6 +61,8 @@ func checkVariants(t *testing.T, server *servertest.Server, clean string, varian
 				t.Error("the key was granted twice")
 			case errors.Is(err, locker.ErrHeld) != (v.cause == sameLock), !strings.Contains(err.Error(), v.cause):
 				t.Errorf("got %v, want %s", err, cmp.Or(v.cause, "ErrHeld"))
+			case strings.Count(err.Error(), "open: ") > 1:
+				t.Errorf("the error is wrapped twice: %v", err)
 			case strings.Contains(err.Error(), "s3cret"):
 				t.Errorf("the error contains the password: %v", err)
 			}

@@ -19,6 +19,7 @@ var accepted = []struct{ raw, want, warning string }{
 	{"redis://h:1 # prod", "redis://h:1", ""},
 	{"etcd://h/app  # prod", "etcd://h/app", "%20"},
 	{"file:///my dir\u00a0", "file:///my%20dir", "%20"},
+	{"file:///home/a@corp", "file:///home/a%40corp", ""},
 	{"etcd://h/app%20", "etcd://h/app%20", ""},
 	{"redis://u:a@tcp(,password=@h", "redis://u:a%40tcp%28,password=@h", ""},
 
@@ -51,6 +52,15 @@ func TestAccepted(t *testing.T) {
 		got := strings.Join(warnings, "; ")
 		if err != nil || u.String() != c.want || !strings.Contains(got, c.warning) || c.warning == "" && got != "" {
 			t.Errorf("Parse(%q) = %v, %q, %v; want %s, %q", c.raw, u, got, err, c.want, c.warning)
+		}
+	}
+}
+
+// The command adds a parameter to a parsed URL and opens the result.
+func TestRoundTrip(t *testing.T) {
+	for _, c := range accepted {
+		if u, _, err := lockurl.Parse(c.want, schemes); err != nil || u.String() != c.want {
+			t.Errorf("Parse(%q) = %v, %v", c.want, u, err)
 		}
 	}
 }

@@ -11,6 +11,9 @@ const escapeHint = "write / as %2F, ? as %3F, # as %23, @ as %40, % as %25 and a
 
 // parseSyntax is [url.Parse] with host lists, and with errors that do not quote the URL.
 func parseSyntax(scheme, rest string) (*url.URL, error) {
+	if scheme == "file" && strings.HasPrefix(rest, "///") {
+		rest = strings.ReplaceAll(rest, "@", "%40") // there is no password, as in /home/user@domain
+	}
 	authority, hasAuthority := strings.CutPrefix(rest, "//")
 	if !hasAuthority {
 		if strings.Contains(rest, "@") {

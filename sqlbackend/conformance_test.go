@@ -5,7 +5,6 @@ package sqlbackend_test
 import (
 	"context"
 	"errors"
-	"fmt"
 	"sync"
 	"testing"
 	"time"
@@ -16,7 +15,8 @@ import (
 	"github.com/locker/locker/internal/servertest/pgtest"
 )
 
-// harness connects to url, which leads to the database.
+// harness connects to url, which leads to the database. It has no SeedToken, because a deleted
+// row passes its token on to all new keys.
 func (d database) harness(t *testing.T, url string) conformance.Harness {
 	t.Helper()
 	operator := open(t, d.url, locker.Config{})
@@ -35,11 +35,6 @@ func (d database) harness(t *testing.T, url string) conformance.Harness {
 			if errors.Is(err, locker.ErrLost) && time.Since(lease.Start) > lease.TTL {
 				return nil
 			}
-			return err
-		},
-		SeedToken: func(ctx context.Context, key string, token uint64) error {
-			_, err := d.ExecContext(ctx, fmt.Sprintf("INSERT INTO locker_leases VALUES ('%s', 'seed', '', '', %d, 0, %d)",
-				key, token, time.Now().UnixMicro()))
 			return err
 		},
 	}

@@ -56,7 +56,7 @@ func (r *run) leftovers(ctx context.Context) (err error) {
 				return err
 			}
 			if len(left) > 0 {
-				return r.leak("all workers have ended, and this stays for ever at %s: %q", s.Addr, left)
+				return r.leak("all workers have ended, and these records never expire on %s: %q", s.Addr, left)
 			}
 		}
 	}

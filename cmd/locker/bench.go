@@ -5,7 +5,6 @@ import (
 	"context"
 	"crypto/rand"
 	"errors"
-	"flag"
 	"fmt"
 	"os"
 	"slices"
@@ -14,45 +13,57 @@ import (
 	"text/tabwriter"
 	"time"
 
+	"github.com/urfave/cli/v3"
+
 	"github.com/locker/locker"
 )
 
-var benchCommand = &command{
-	name:  "bench",
-	args:  "[URL]",
-	short: "measure how fast a lock server is",
-	long: `
-Measures what locks on this server cost through this library, seen from here, on keys of its own that begin with bench/:
+const benchHelp = `Measures latency and throughput from this host, on keys under bench/:
 
-  round trip    the least that the server can be asked: who holds a free key
-  uncontended   acquire and release of a key that nobody else wants
-  contended     the same by all clients at once on one key: how long one waits and holds
-  handover      from one client's release to the grant of another that waits
-  held          extending one of a thousand locks that are held
+  round trip    inspect a free key, which is the cheapest request
+  uncontended   acquire and release a key that no other client wants
+  contended     acquire and release one key from all clients at once
+  handover      from one client's release to a waiter's grant
+  held          extend one of 1,000 held locks
 
-p50 and p99 are the times that half and 99 of 100 took at most.`,
-	lines: `
+Examples:
   locker bench file:
-  locker bench --duration 10s --clients 32 redis://db1:6379`,
-	define: func(fs *flag.FlagSet) func(context.Context, []string) error {
-		url := urlFlag(fs)
-		b := new(benchmark)
-		fs.DurationVar(&b.duration, "duration", 2*time.Second, "how long each line is measured: a `DURATION`")
-		fs.IntVar(&b.clients, "clients", 8, "the `NUMBER` of clients that fight for one key")
-		return func(ctx context.Context, args []string) error {
-			if err := oneURL(url, args); err != nil {
+  locker bench --duration 10s --clients 32 redis://db1:6379`
+
+func benchCommand() *cli.Command {
+	var b benchmark
+	return &cli.Command{
+		Name:        "bench",
+		Usage:       "measure a server's lock latency and throughput",
+		ArgsUsage:   "[URL]",
+		Description: benchHelp,
+		Flags: []cli.Flag{
+			&durationFlag{
+				Name: "duration", Destination: &b.duration, Value: 2 * time.Second,
+				Usage: "how long to run each scenario",
+			},
+			&cli.IntFlag{
+				Name: "clients", Destination: &b.clients, Value: 8,
+				Usage: "use `N` clients in the contended scenario",
+			},
+		},
+		Action: func(ctx context.Context, cmd *cli.Command) error {
+			t, err := argumentTarget(cmd)
+			switch {
+			case err != nil:
 				return err
+			case b.duration < 10*time.Millisecond:
+				return usagef("--duration %v: must be at least 10ms", b.duration)
+			case b.clients < 1 || b.clients > 1000:
+				return usagef("--clients %d: must be between 1 and 1000", b.clients)
 			}
-			if b.duration < 10*time.Millisecond || b.clients < 1 || b.clients > 1000 {
-				return usageError{errors.New("give a --duration of 10ms or more, and 1 to 1000 --clients")}
-			}
-			b.url = urlOf(*url)
+			b.url = t.url
 			ctx, stop := untilSignal(ctx)
 			defer stop()
-			err := b.run(ctx)
+			err = b.run(ctx)
 			return cmp.Or(interruptedBy(ctx), err)
-		}
-	},
+		},
+	}
 }
 
 type benchmark struct {
@@ -60,7 +71,7 @@ type benchmark struct {
 	duration time.Duration
 	clients  int
 	prefix   string
-	used     map[string]bool // keys that the server may remember
+	used     map[string]bool // keys to clean up
 }
 
 // key names a lock of this run.
@@ -69,7 +80,7 @@ func (b *benchmark) key(name string) string {
 	return b.prefix + name
 }
 
-// scenario measures something again and again until the time is over.
+// scenario repeats an operation and returns the time that each one took.
 type scenario struct {
 	name string
 	run  func(b *benchmark, ctx context.Context) (took []time.Duration, err error)
@@ -92,7 +103,7 @@ func (b *benchmark) run(ctx context.Context) error {
 			return fmt.Errorf("%s: %w", s.name, err)
 		}
 		if len(took) == 0 {
-			return fmt.Errorf("%s: not even one was done in %v: give a longer --duration", s.name, b.duration)
+			return fmt.Errorf("%s: no operation finished in %v; increase --duration", s.name, b.duration)
 		}
 		perSecond := float64(len(took)) / b.duration.Seconds()
 		slices.Sort(took)
@@ -101,18 +112,18 @@ func (b *benchmark) run(ctx context.Context) error {
 	return table.Flush()
 }
 
-// forget has a server forget the keys that were used, which Redis otherwise remembers for days.
+// forget deletes the server's records of the used keys.
 func (b *benchmark) forget(ctx context.Context) error {
 	if len(b.used) == 0 {
 		return nil
 	}
-	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), 10*time.Second)
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), serverTimeout)
 	defer cancel()
-	client, stop, err := b.open(ctx)
+	client, err := locker.Open(ctx, b.url)
 	if err != nil {
 		return err
 	}
-	defer stop()
+	defer client.Close()
 	for key := range b.used {
 		if err := forget(ctx, client.Locker(), key); err != nil {
 			return err
@@ -124,16 +135,7 @@ func (b *benchmark) forget(ctx context.Context) error {
 
 func rounded(d time.Duration) time.Duration { return d.Round(100 * time.Nanosecond) }
 
-// open makes a client with connections of its own.
-func (b *benchmark) open(ctx context.Context) (*locker.Client, func(), error) {
-	client, err := locker.Open(ctx, b.url)
-	if err != nil {
-		return nil, nil, withoutEtcd(b.url, err)
-	}
-	return client, func() { _ = client.Close() }, nil
-}
-
-// measure calls f until the time is over, and returns how long each call took.
+// measure calls f repeatedly for b.duration, and returns how long each call took.
 func (b *benchmark) measure(ctx context.Context, f func() error) (took []time.Duration, err error) {
 	over := time.Now().Add(b.duration)
 	for began := time.Now(); began.Before(over) && ctx.Err() == nil; began = time.Now() {
@@ -154,20 +156,20 @@ func pair(ctx context.Context, client *locker.Client, key string) error {
 }
 
 func (b *benchmark) roundTrip(ctx context.Context) ([]time.Duration, error) {
-	client, stop, err := b.open(ctx)
+	client, err := locker.Open(ctx, b.url)
 	if err != nil {
 		return nil, err
 	}
-	defer stop()
+	defer client.Close()
 	return b.measure(ctx, func() error { _, err := client.Inspect(ctx, b.prefix+"free"); return err })
 }
 
 func (b *benchmark) uncontended(ctx context.Context) ([]time.Duration, error) {
-	client, stop, err := b.open(ctx)
+	client, err := locker.Open(ctx, b.url)
 	if err != nil {
 		return nil, err
 	}
-	defer stop()
+	defer client.Close()
 	key := b.key("uncontended")
 	return b.measure(ctx, func() error { return pair(ctx, client, key) })
 }
@@ -177,12 +179,12 @@ func (b *benchmark) contended(ctx context.Context) (all []time.Duration, err err
 	var wg sync.WaitGroup
 	key := b.key("contended")
 	for range b.clients {
-		client, stop, openErr := b.open(ctx)
+		client, openErr := locker.Open(ctx, b.url)
 		if openErr != nil {
 			err = openErr
 			break
 		}
-		defer stop()
+		defer client.Close()
 		wg.Go(func() {
 			took, failure := b.measure(ctx, func() error { return pair(ctx, client, key) })
 			mu.Lock()
@@ -195,16 +197,16 @@ func (b *benchmark) contended(ctx context.Context) (all []time.Duration, err err
 }
 
 func (b *benchmark) handover(ctx context.Context) (took []time.Duration, err error) {
-	holder, stop, err := b.open(ctx)
+	holder, err := locker.Open(ctx, b.url)
 	if err != nil {
 		return nil, err
 	}
-	defer stop()
-	next, stopNext, err := b.open(ctx)
+	defer holder.Close()
+	next, err := locker.Open(ctx, b.url)
 	if err != nil {
 		return nil, err
 	}
-	defer stopNext()
+	defer next.Close()
 	key := b.key("handover")
 	lock, err := holder.Acquire(ctx, key)
 	over := time.Now().Add(b.duration)
@@ -234,7 +236,7 @@ func (b *benchmark) handover(ctx context.Context) (took []time.Duration, err err
 	return took, err
 }
 
-// untilWaiting returns when a request waits for the key, or after a moment where the backend cannot tell.
+// untilWaiting returns when key has a waiter, or after a moment if the backend does not count them.
 func (b *benchmark) untilWaiting(ctx context.Context, client *locker.Client, key string) {
 	ticker := time.NewTicker(time.Millisecond)
 	defer ticker.Stop()
@@ -252,11 +254,11 @@ func (b *benchmark) untilWaiting(ctx context.Context, client *locker.Client, key
 
 func (b *benchmark) held(ctx context.Context) ([]time.Duration, error) {
 	const many = 1000
-	client, stop, err := b.open(ctx)
+	client, err := locker.Open(ctx, b.url)
 	if err != nil {
 		return nil, err
 	}
-	defer stop()
+	defer client.Close()
 	locks := make([]*locker.Lock, 0, many)
 	for i := range many {
 		lock, err := client.Acquire(ctx, b.key(fmt.Sprint("held/", i)), locker.WithTTL(time.Minute))

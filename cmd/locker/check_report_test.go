@@ -48,6 +48,22 @@ func TestCheckReport(t *testing.T) {
 			result: conformance.Result{Row: "blip", Retries: 1, Seen: "attempt 1 failed: too late"},
 			want:   []string{"attempt 1 failed: too late", "1 passed", "Repeated after a stall"},
 		},
+		"skip for the server": {
+			result: conformance.Result{Row: "crash", Outcome: conformance.Skipped, Needs: "Server.Crash"},
+			want:   []string{"skipped    1", "crash (needs control of the server)"},
+		},
+		"skip for the backend": {
+			result: conformance.Result{Row: "wake", Outcome: conformance.Skipped, Seen: "Capabilities.Notifies is false"},
+			want:   []string{"wake (not applicable to this backend)"},
+		},
+		"inconclusive check": {
+			result: conformance.Result{Row: "race", Outcome: conformance.Skipped, Seen: "not exercised: too slow"},
+			want:   []string{"race (inconclusive in this run)"},
+		},
+		"partial check": {
+			result: conformance.Result{Row: "tokens", Needs: "SeedToken"},
+			want:   []string{"1 passed, 0 failed, 0 skipped", "part of tokens (needs control of the server)"},
+		},
 		"violation": {
 			result: overlap, unsafe: true,
 			want: []string{"FAILED", "1 failed", "SAFETY VIOLATION", "exclusion: hang"},
@@ -63,9 +79,9 @@ func TestCheckReport(t *testing.T) {
 				t.Fatal(err)
 			}
 			defer out.Close()
-			p := &progress{out: out, asJSON: c.asJSON, count: map[conformance.Outcome]int{}}
-			p.review(t.Context(), c.review)
-			p.result(c.result)
+			p := &report{out: out, asJSON: c.asJSON}
+			_ = p.review(t.Context(), c.review)
+			p.add(c.result)
 			if err := p.summary(locker.Capabilities{}); err != nil || p.unsafe() != c.unsafe {
 				t.Errorf("got error %v and unsafe %t, want nil and %t", err, p.unsafe(), c.unsafe)
 			}

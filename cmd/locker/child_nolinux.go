@@ -4,5 +4,5 @@ package main
 
 import "syscall"
 
-// dieWithParent: these systems have no parent-death signal; the guard kills the command.
+// dieWithParent does nothing on these systems, which rely on the watchdog.
 func dieWithParent(*syscall.SysProcAttr) {}

@@ -5,16 +5,14 @@ package main
 import (
 	"errors"
 	"os"
-
-	"github.com/locker/locker"
 )
 
-var passedOn = []os.Signal{os.Interrupt}
+// Without Unix process groups, locker cannot keep a command from outliving its lock.
+const canSupervise = false
 
-// supervise: without process groups no command can be kept from outliving its lock.
-func (o *runOptions) supervise(*locker.Lock) end {
-	return end{err: errors.ErrUnsupported}
-}
+var forwarded []os.Signal
+
+func (*job) supervise() childExit { return childExit{err: errors.ErrUnsupported} }
 
 func endsWait(os.Signal) bool { return true }
 

@@ -3,14 +3,12 @@
 package main
 
 import (
+	"cmp"
+	"context"
 	"errors"
-	"io"
 	"os"
-	"os/exec"
-	"os/signal"
 	"runtime"
 	"slices"
-	"strconv"
 	"sync"
 	"sync/atomic"
 	"syscall"
@@ -21,107 +19,71 @@ import (
 	"github.com/locker/locker"
 )
 
-// passedOn are the signals that the command gets. A SIGPIPE of our own must not kill us, and is dropped: the command has its own.
-var passedOn = []os.Signal{
-	unix.SIGHUP, unix.SIGINT, unix.SIGQUIT, unix.SIGTERM, unix.SIGUSR1, unix.SIGUSR2, unix.SIGALRM, unix.SIGWINCH, unix.SIGPIPE, unix.SIGTSTP,
-}
+const canSupervise = true
 
-// endsWait tells whether a signal that comes before there is a command ends us. It stops us if it is a Ctrl-Z.
-func endsWait(s os.Signal) bool {
-	switch s {
-	case unix.SIGWINCH, unix.SIGPIPE:
-		return false
-	case unix.SIGTSTP:
-		if !orphaned() {
-			stop(unix.Getpid())
-		}
-		return false
-	}
-	return true
-}
-
-// child is the command while it runs, in a process group of its own.
+// child is the running command. It leads its own process group.
 type child struct {
-	pid      int
-	guard    *guard
-	starting sync.Mutex // held while the guard is started
-	tty      *terminal
-	stopped  bool                      // by us
-	telling  sync.Mutex                // held from a SIGTERM until it is noted who has got it
-	asked    atomic.Pointer[[]process] // those who were told to end
-	paused   atomic.Bool               // a SIGTSTP was passed on
-	hungUp   bool                      // see hangUp
-	told     bool                      // see tellOthers
+	job *job
+	pid int
+	tty *terminal
+
+	watchdogMu sync.Mutex // keeps locker from stopping itself while the watchdog starts
+	watchdog   *watchdog
+
+	exitingMu sync.Mutex                // held from a SIGTERM until its recipients are recorded
+	exiting   atomic.Pointer[[]process] // the processes that were asked to exit
+
+	paused atomic.Bool // a SIGTSTP was forwarded
+	hungUp bool        // see hangUp
+
+	// These belong to watch until it returns.
+	exit          childExit
+	warnedForeign bool
 }
 
-// supervise runs the command and returns when it has ended. What it has started is dead then too if the lock was lost.
-func (o *runOptions) supervise(lock *locker.Lock) end {
-	// The parent-death signal comes when the thread ends that has made the child, so that this one has to stay.
-	runtime.LockOSThread()
-	c, err := o.start(lock)
+// supervise runs the child until it exits. If a lock was lost, it kills the rest of the group too.
+func (j *job) supervise() childExit {
+	runtime.LockOSThread() // the parent-death signal fires when the thread that forked ends
+	c, err := j.start()
 	if err != nil {
-		return end{err: err}
+		return childExit{err: err}
 	}
-	ended, watched := make(chan struct{}), make(chan struct{})
-	go func() {
-		defer close(watched)
-		c.watch(o, lock, ended)
-	}()
-	status, err := c.wait(lock)
+	stopWatching := background(c.watch)
+	status, err := c.wait()
 	if err == nil {
-		c.finish(status)
+		c.waitForGroup(status)
 	}
-	close(ended)
-	<-watched
-	if lock.Err() != nil || c.stopped {
-		c.signal(unix.SIGKILL) // what it has left behind must not outlive the lease
+	stopWatching()
+	if !j.valid() || c.exit.expiring != nil {
+		c.signal(unix.SIGKILL)
 	}
-	c.signal(unix.SIGCONT) // nobody else would continue what is left and was stopped with it
-	c.guard.dismiss()
-	unseen := c.tty.take()
+	c.signal(unix.SIGCONT) // nobody else would resume what was stopped with the child
+	c.watchdog.stop()
+	hadTerminal := c.tty.take()
 	switch {
 	case err != nil:
-		return end{err: err}
+		return childExit{err: err}
 	case status.Signaled():
-		return end{killed: signalError{status.Signal(), unseen}, stopped: c.stopped}
+		c.exit.status = signalError{signal: status.Signal(), childOnly: hadTerminal}
+		c.exit.interrupted = c.exit.interrupted || status.Signal() == unix.SIGINT
+	case status.ExitStatus() != exitOK:
+		c.exit.status = exitError(status.ExitStatus())
 	}
-	return end{code: status.ExitStatus(), stopped: c.stopped}
+	return c.exit
 }
 
-// die ends us by the signal. A bash script ends with a Ctrl-C only if what it waits for has died of it, and systemd takes an
-// end by SIGTERM for a good one. It returns for signals by which a Go program does not end, or not without a long text, and in the
-// first process of a container, which no signal of its own ends.
-func (e signalError) die() {
-	if signal.Ignored(e.signal) || unix.Getpid() == 1 {
-		return
-	}
-	dies := e.signal == unix.SIGHUP || e.signal == unix.SIGINT || e.signal == unix.SIGTERM
-	if dies {
-		signal.Reset(e.signal)
-	}
-	switch {
-	case e.unseen && (e.signal == unix.SIGINT || e.signal == unix.SIGQUIT):
-		_ = unix.Kill(0, e.signal) // a script, for example, that the terminal would have sent it to
-	case dies:
-		_ = unix.Kill(unix.Getpid(), e.signal)
-	}
-	if dies {
-		<-time.NewTimer(time.Second).C // it comes at once
-	}
-}
-
-func (o *runOptions) start(lock *locker.Lock) (*child, error) {
-	c := &child{tty: openTerminal()}
+func (j *job) start() (*child, error) {
+	c := &child{job: j, tty: openTerminal()}
 	attributes := &syscall.SysProcAttr{Setpgid: true}
-	if c.tty != nil && c.tty.ours() && isTerminal(os.Stdin) && isTerminal(os.Stdout) && isTerminal(os.Stderr) {
+	if c.tty.ours() && isTerminal(os.Stdin) && isTerminal(os.Stdout) && isTerminal(os.Stderr) {
 		attributes.Foreground, attributes.Ctty = true, int(c.tty.file.Fd())
 		c.tty.lent = true
 	}
 	dieWithParent(attributes)
 	var err error
-	// Not with package os, which first tries out in a process of its own what we have no use for.
-	c.pid, _, err = syscall.StartProcess(o.path, o.argv, &syscall.ProcAttr{
-		Env: o.environment(lock.Token()), Files: []uintptr{0, 1, 2}, Sys: attributes,
+	// os.StartProcess would first fork an extra process to probe for pidfd support.
+	c.pid, _, err = syscall.StartProcess(j.path, j.argv, &syscall.ProcAttr{
+		Env: j.environment(), Files: []uintptr{0, 1, 2}, Sys: attributes,
 	})
 	if err != nil {
 		c.tty.take()
@@ -130,179 +92,151 @@ func (o *runOptions) start(lock *locker.Lock) (*child, error) {
 	return c, nil
 }
 
-// lookAfter is how soon after a suspend of the machine a command is killed whose lock has ended meanwhile.
-const lookAfter = 100 * time.Millisecond
+// resumeCheck is how long a child can run with an expired lock after the machine was suspended.
+const resumeCheck = 100 * time.Millisecond
 
-// watch passes signals on, and stops the command when the lock is or will be lost.
-func (c *child) watch(o *runOptions, lock *locker.Lock, ended <-chan struct{}) {
-	lost := lock.Done()
-	young, kill, awake := time.NewTimer(guardAfter), time.NewTimer(time.Hour), time.NewTicker(lookAfter)
-	defer young.Stop()
-	defer kill.Stop()
-	defer awake.Stop()
-	kill.Stop()
+// watch forwards signals, and stops the child when a lock is lost or about to expire.
+func (c *child) watch(ctx context.Context) {
+	lost := make(chan *locker.Lock, len(c.job.locks))
+	for _, lock := range c.job.locks {
+		defer context.AfterFunc(lock.Context(), func() { lost <- lock })()
+	}
+	var killAt time.Time
+	var kill <-chan time.Time
+	stopWithin := func(grace time.Duration) { // a later call can only shorten the grace period
+		at := time.Now().Add(grace)
+		if kill == nil {
+			c.terminate()
+		}
+		if kill == nil || at.Before(killAt) {
+			killAt, kill = at, time.NewTimer(time.Until(at)).C
+		}
+	}
+	startWatchdog, checkClock := time.NewTimer(watchdogDelay).C, time.Tick(resumeCheck)
 	for {
 		select {
-		case <-awake.C:
-			_ = lock.Err() // Done goes by a timer, and timers stand still while the machine is suspended
-		case <-young.C:
-			c.starting.Lock()
-			c.guard = newGuard(c.pid)
-			c.starting.Unlock()
-		case s := <-o.signals:
-			c.pass(s.(syscall.Signal))
-		case <-o.warned:
-			c.stopped = true
-			c.terminate()
-			kill.Reset(o.grace + o.grace/10) // the lease ends before, unless a renewal gets through after all
-		case <-lost:
-			lost = nil
-			reason, _ := errors.AsType[*locker.LostError](lock.Err())
-			switch {
-			case reason == nil || reason.Reason == locker.ReasonExpired:
+		case <-checkClock:
+			c.job.valid() // reads the clock, because timers do not advance during a suspend
+		case <-startWatchdog:
+			c.watchdogMu.Lock()
+			c.watchdog = newWatchdog(c.pid)
+			c.watchdogMu.Unlock()
+		case s := <-c.job.signals:
+			c.forward(s.(syscall.Signal))
+		case lock := <-c.job.expiring:
+			c.exit.expiring = cmp.Or(c.exit.expiring, lock)
+			stopWithin(c.job.grace + c.job.grace/10) // the lock expires first, unless renewals recover
+		case lock := <-lost:
+			switch loss, _ := errors.AsType[*locker.LostError](lock.Err()); {
+			case loss == nil || loss.Reason == locker.ReasonExpired:
 				c.signal(unix.SIGKILL)
-				c.tellOthers()
-			case reason.Reason == locker.ReasonMaxHold: // nobody else holds it before the deadline
-				c.terminate()
-				kill.Reset(min(o.grace, time.Until(lock.Deadline())))
-			case c.stopped: // it was told, and is killed in time
+				c.warnForeign()
+			case loss.Reason == locker.ReasonMaxHold: // the lock stays exclusive until its deadline
+				stopWithin(min(c.job.grace, time.Until(lock.Deadline())))
 			default:
-				c.terminate()
-				kill.Reset(o.grace)
+				stopWithin(c.job.grace)
 			}
-		case <-kill.C:
+		case <-kill:
 			c.signal(unix.SIGKILL)
-		case <-ended:
+		case <-ctx.Done():
 			return
 		}
 	}
 }
 
-// signal sends a signal to the whole process group. Its number is nobody else's yet: if the command has ended, then just now.
+// signal signals the process group. If the child has exited, it did so too recently for its ID to
+// have been reused.
 func (c *child) signal(s syscall.Signal) { _ = unix.Kill(-c.pid, s) }
 
-// pass passes a signal on.
-func (c *child) pass(s syscall.Signal) {
+func (c *child) forward(s syscall.Signal) {
 	switch s {
-	case unix.SIGPIPE:
-		return
+	case unix.SIGPIPE: // the child gets its own
 	case unix.SIGTSTP:
 		c.paused.Store(true)
-	}
-	if s == unix.SIGTERM {
-		c.telling.Lock()
 		c.signal(s)
-		c.ask()
-		c.telling.Unlock()
-	} else {
+	case unix.SIGTERM:
+		c.askToExit(s)
+	default:
 		c.signal(s)
 	}
-	if s == unix.SIGHUP || s == unix.SIGINT || s == unix.SIGTERM {
-		c.tellOthers()
+	if isTermination(s) {
+		c.exit.interrupted = true
+		c.warnForeign()
 	}
 }
 
-// terminate asks the group to end, also one that is stopped.
+// terminate asks the group to exit, even if it is stopped.
 func (c *child) terminate() {
-	c.telling.Lock()
-	c.signal(unix.SIGTERM)
-	c.signal(unix.SIGCONT)
-	c.ask()
-	c.telling.Unlock()
-	c.tellOthers()
+	c.askToExit(unix.SIGTERM, unix.SIGCONT)
+	c.warnForeign()
 }
 
-// ask notes who has just been told to end.
-func (c *child) ask() {
-	group := c.members()
-	c.asked.Store(&group)
+// askToExit sends the signals and records the group's members for waitForGroup.
+func (c *child) askToExit(signals ...syscall.Signal) {
+	c.exitingMu.Lock()
+	defer c.exitingMu.Unlock()
+	for _, s := range signals {
+		c.signal(s)
+	}
+	c.exiting.Store(new(groupMembers(c.pid)))
 }
 
-// wait waits for the command's end. When the command is stopped at the terminal (Ctrl-Z) we stop too, because the
-// shell sees only us. Other children are orphans of the command, which are ours where we are the first process.
-func (c *child) wait(lock *locker.Lock) (status unix.WaitStatus, err error) {
+// warnForeign reports, once, the processes that locker has no permission to signal.
+func (c *child) warnForeign() {
+	if c.warnedForeign {
+		return
+	}
+	for _, p := range foreignMembers(c.pid) {
+		c.warnedForeign = true
+		warn("process %d (%s) runs as another user and cannot be stopped, even if the lock is lost; "+
+			"run locker as that user, as in: sudo locker run", p.pid, p.name)
+	}
+}
+
+// wait waits for the child to exit and handles its stops. It also reaps orphans, which locker
+// inherits as a container's first process.
+func (c *child) wait() (status unix.WaitStatus, err error) {
 	for {
 		pid, err := unix.Wait4(-1, &status, unix.WUNTRACED, nil)
 		switch {
 		case errors.Is(err, unix.EINTR), err == nil && pid != c.pid:
 		case err != nil:
 			return status, err
-		case !status.Stopped():
+		case status.Exited(), status.Signaled(): // on macOS and BSD, Stopped is false after SIGSTOP
 			return status, nil
 		default:
-			c.suspend(lock, status.StopSignal())
+			c.suspend(status.StopSignal())
 		}
 	}
 }
 
-// finish waits, after the command's end, for what it has started and what was told to end with it: a shell dies at once, while its worker
-// still puts things away, and needs the lock for that. Who ignores the signal was not meant to end, such as what a script runs in the
-// background on a Ctrl-C; and a command that ends by itself may leave behind what it likes.
-func (c *child) finish(status unix.WaitStatus) {
-	told := unix.SIGTERM
-	c.telling.Lock() // the command may have ended before it is noted that it was told to
-	asked := c.asked.Load() != nil
-	c.telling.Unlock()
+// waitForGroup waits for the processes that were asked to exit along with the child. A shell dies
+// at once, but its workers still need the lock while they clean up. It does not wait for processes
+// that ignore the signal, or for those left behind by a child that exited of its own accord.
+func (c *child) waitForGroup(status unix.WaitStatus) {
+	sent := unix.SIGTERM
+	c.exitingMu.Lock() // the child may exit before askToExit has returned
+	asked := c.exiting.Load() != nil
+	c.exitingMu.Unlock()
 	switch {
 	case asked:
 	case !status.Signaled():
 		return
 	case slices.Contains([]syscall.Signal{unix.SIGHUP, unix.SIGINT, unix.SIGQUIT}, status.Signal()):
-		told = status.Signal()
-		c.ask()
-	default: // it was killed or has crashed, and nobody has told the others
-		c.signal(unix.SIGTERM)
-		c.ask()
+		sent = status.Signal()
+		c.askToExit() // the whole group already has the signal
+	default: // the child alone crashed or was killed
+		c.askToExit(sent)
 	}
-	ends := func(p process) bool {
-		was := func(before process) bool { return before.pid == p.pid }
-		return p.state != 'Z' && slices.ContainsFunc(*c.asked.Load(), was) && !ignores(p.pid, told)
+	pending := func(p process) bool {
+		same := func(other process) bool { return other.pid == p.pid }
+		return p.state != stateZombie && slices.ContainsFunc(*c.exiting.Load(), same) && !ignores(p.pid, sent)
 	}
 	for pause := 2 * time.Millisecond; ; pause = min(2*pause, 100*time.Millisecond) {
-		c.signal(unix.SIGCONT) // nobody else would
-		if !slices.ContainsFunc(c.members(), ends) {
+		c.signal(unix.SIGCONT) // a stopped process cannot exit
+		if !slices.ContainsFunc(groupMembers(c.pid), pending) {
 			return
 		}
 		<-time.NewTimer(pause).C
 	}
-}
-
-// guard is a shell that reads from a pipe which only we hold open; when that ends before the guard does, because we were killed,
-// it kills the command's group. The parent-death signal reaches the command alone, and its children not. A system without
-// a shell does without. It is in a group of its own, which nobody stops: a process that is stopped before it has become the
-// shell would hold us up.
-type guard struct {
-	shell *exec.Cmd
-	alive io.WriteCloser
-}
-
-// guardAfter is how long a command runs before it gets a guard, which costs as much as a short command.
-const guardAfter = 20 * time.Millisecond
-
-const guardScript = `trap "" HUP INT QUIT TERM TSTP TTIN TTOU USR1 USR2 ALRM PIPE; read -r word; kill -s KILL -- "-$0"`
-
-func newGuard(group int) *guard {
-	r, w, err := os.Pipe()
-	if err != nil {
-		return nil
-	}
-	defer r.Close()
-	shell := exec.Command("/bin/sh", "-c", guardScript, strconv.Itoa(group)) //nolint:noctx // it ends with us
-	shell.Stdin = r
-	shell.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
-	if err := shell.Start(); err != nil {
-		_ = w.Close()
-		return nil
-	}
-	return &guard{shell, w}
-}
-
-// dismiss ends the guard.
-func (g *guard) dismiss() {
-	if g == nil {
-		return
-	}
-	_ = g.shell.Process.Kill()
-	_ = g.alive.Close()
-	_ = g.shell.Wait() // "killed"
 }

@@ -3,6 +3,8 @@
 package main
 
 import (
+	"flag"
+	"fmt"
 	"os"
 	"path/filepath"
 	"strings"
@@ -43,5 +45,67 @@ func TestDemo(t *testing.T) {
 	s := shell(t, lockFolder(t), recipe(t, "Try it"))
 	for _, want := range []string{"HOLDER", `"demo" is held by`, "the second run exited with 75"} {
 		s.ends(0, want)
+	}
+}
+
+// TestCronRecipe runs the crontab line as two hosts with different clocks would.
+func TestCronRecipe(t *testing.T) {
+	t.Parallel()
+	url, bin := servertest.Redis(t, servertest.RedisOptions{Private: true}).URL, t.TempDir()
+	if err := os.Symlink("/bin/pwd", filepath.Join(bin, "report")); err != nil {
+		t.Fatal(err)
+	}
+	_, line, _ := strings.Cut(recipe(t, "cron"), "* * * * ")
+	for host, want := range []string{"/\n", ""} {
+		s := shell(t, "/unused", fmt.Sprintf("cd /; PATH=%s:$PATH LOCKER_URL=%s %s", bin, url, line))
+		if s.code() != 0 || s.output() != want {
+			t.Errorf("host %d: got %d, %q; want 0, %q", host, s.code(), s.output(), want)
+		}
+	}
+}
+
+func TestHelp(t *testing.T) {
+	t.Parallel()
+	for want, lines := range map[string][]string{
+		"Exit codes:":        {"help", "--help", "-help", "-h"},
+		"--min-hold":         {"help run", "--help run", "run --help", "run -h", "run -help -- job"},
+		"locker show report": {"show key --help"},
+		"linux/":             {"version", "--version", "-version"},
+	} {
+		for _, line := range lines {
+			run(t, "/unused", strings.Fields(line)...).ends(0, want)
+		}
+	}
+}
+
+var update = flag.Bool("update", false, "regenerate docs/command.md")
+
+// TestDocument checks that docs/command.md matches the help texts.
+func TestDocument(t *testing.T) {
+	const path = "../../docs/command.md"
+	want := `# Command reference
+
+<!-- Generated from the help texts in cmd/locker by make update. -->
+
+[Operating](operating.md) covers installation, signals, and recipes for cron, systemd, Kubernetes
+and Ansible.
+`
+	for _, name := range []string{"", " run", " show", " break", " check", " bench", " completion"} {
+		var help string
+		for line := range strings.Lines(run(t, "/unused", strings.Fields("help"+name)...).output()) {
+			if line = strings.TrimRight(line, " \n"); len(line) > 80 {
+				t.Errorf("help%s is wider than 80 columns: %s", name, line)
+			}
+			help += line + "\n"
+		}
+		want += fmt.Sprintf("\n## locker%s\n\n```text\n%s```\n", name, help)
+	}
+	if *update {
+		if err := os.WriteFile(path, []byte(want), 0o644); err != nil {
+			t.Fatal(err)
+		}
+	}
+	if got, err := os.ReadFile(path); err != nil || string(got) != want {
+		t.Errorf("docs/command.md differs from the help texts (%v): run make update", err)
 	}
 }

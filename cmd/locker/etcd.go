@@ -1,7 +1,6 @@
-//go:build etcd
+//go:build !noetcd
 
 package main
 
-// The client of etcd makes the program 2.6 times as large, and doubles the time that every locker run takes to start.
-// Those who have etcd want it, and build with -tags etcd.
+// The tag noetcd leaves out etcd's client and gRPC, for a smaller program that starts faster.
 import _ "github.com/locker/locker/etcdbackend"

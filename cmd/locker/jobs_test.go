@@ -13,6 +13,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/locker/locker/internal/servertest"
 	"golang.org/x/sys/unix"
 )
 
@@ -25,8 +26,9 @@ func stopped(t *testing.T, pid string, want bool) {
 	})
 }
 
-// TestPipeline: beside others in a pipeline the command leaves the terminal to them, and gets it when it asks.
+// In a pipeline, the command gets the terminal only when it reads from it.
 func TestPipeline(t *testing.T) {
+	servertest.Long(t)
 	t.Parallel()
 	x := atTerminal(t, lockFolder(t), "/bin/sh", "-i")
 	x.expect("ready> ")
@@ -46,8 +48,7 @@ func TestPipeline(t *testing.T) {
 	}
 }
 
-// TestStoppedPipeline: Ctrl-Z stops the command too, although the terminal does not talk to it: it must not go on
-// alone while nobody renews its lock.
+// Ctrl-Z stops the command even if it does not have the terminal.
 func TestStoppedPipeline(t *testing.T) {
 	t.Parallel()
 	file := filepath.Join(t.TempDir(), "pid")
@@ -65,7 +66,7 @@ func TestStoppedPipeline(t *testing.T) {
 	x.expect("ready> ")
 }
 
-// TestNothingGoesOnWhileStopped: also what ignores a Ctrl-Z stops, because nobody renews the lock. It goes on with fg.
+// Ctrl-Z also stops processes that ignore SIGTSTP, and fg resumes them.
 func TestNothingGoesOnWhileStopped(t *testing.T) {
 	t.Parallel()
 	for what, pipe := range map[string]string{"the command has the terminal": "", "it runs in a pipeline": " | cat"} {
@@ -93,7 +94,7 @@ func TestNothingGoesOnWhileStopped(t *testing.T) {
 	}
 }
 
-// TestBackground: a command in the background that wants the terminal is stopped like any other job, and fg helps.
+// A background run that reads from the terminal stops until fg.
 func TestBackground(t *testing.T) {
 	t.Parallel()
 	x := atTerminal(t, lockFolder(t), "/bin/sh", "-i")
@@ -114,7 +115,7 @@ func TestBackground(t *testing.T) {
 	x.expect("ready> ")
 }
 
-// TestNobodyToContinue: without a shell that could continue it, a Ctrl-Z stops nothing for ever.
+// Ctrl-Z has no effect if no shell could resume the job.
 func TestNobodyToContinue(t *testing.T) {
 	t.Parallel()
 	for _, args := range [][]string{{program, "run", "--", "cat"}, {"/bin/sh", "-c", `"$LOCKER" run -- cat; :`}} {
@@ -132,8 +133,7 @@ func TestNobodyToContinue(t *testing.T) {
 	}
 }
 
-// TestInterruptedScript: a Ctrl-C ends the script too that waits for the command, whoever has the terminal, or for the lock. bash
-// goes on unless what it waits for has died of the signal.
+// Ctrl-C also ends the calling script. Bash does that only if its child dies of SIGINT.
 func TestInterruptedScript(t *testing.T) {
 	t.Parallel()
 	for _, shell := range []string{"sh", "bash"} {
@@ -180,8 +180,7 @@ func TestInterruptedScript(t *testing.T) {
 	}
 }
 
-// TestNobodyToGiveTheTerminal: a command that asks for the terminal in the background of a shell that is gone is ended, instead of
-// asking for ever.
+// An orphaned background command that reads from the terminal is terminated.
 func TestNobodyToGiveTheTerminal(t *testing.T) {
 	t.Parallel()
 	for what, stubborn := range map[string]string{"obedient": "", "stubborn": `trap "" HUP; `} {
@@ -201,7 +200,7 @@ func TestNobodyToGiveTheTerminal(t *testing.T) {
 				t.Fatal(err)
 			}
 			dead(t, pid)
-			if said := exists(t, filepath.Join(folder, "said")); strings.Count(said, "wants the terminal") != 1 {
+			if said := exists(t, filepath.Join(folder, "said")); strings.Count(said, "needs the terminal") != 1 {
 				t.Errorf("it said %q", said)
 			}
 			eventually(t, "the lock is free", func() bool { return len(left(t, locks)) == 0 })
@@ -209,7 +208,7 @@ func TestNobodyToGiveTheTerminal(t *testing.T) {
 	}
 }
 
-// TestNoHome: a user that runs services is told which folder cannot be made, and what to do.
+// For a user without a home directory, the error names the directory and a remedy.
 func TestNoHome(t *testing.T) {
 	t.Parallel()
 	s := prepare(t, "", "run", "--", "true")
@@ -220,13 +219,14 @@ func TestNoHome(t *testing.T) {
 		t.Skipf("another user's process needs root: %v", err)
 	}
 	_ = s.Wait()
-	if said := s.err.String(); codeOf(s.Cmd) != 64 || !strings.Contains(said, "/no-such-home/.local/state/locker cannot be made") || !strings.Contains(said, "name another folder") {
+	if said := s.err.String(); codeOf(s.Cmd) != 64 || !strings.Contains(said, "/no-such-home/.local/state/locker cannot be created") || !strings.Contains(said, "use another directory") {
 		t.Errorf("exit code %d, %q", codeOf(s.Cmd), said)
 	}
 }
 
-// TestAnotherUsersRights: what cannot be stopped is told, and waited for before anything is undone.
+// locker warns about a process that it cannot signal, and waits for it before --on-lost.
 func TestAnotherUsersRights(t *testing.T) {
+	servertest.Long(t)
 	t.Parallel()
 	locks, file := lockFolder(t), filepath.Join(t.TempDir(), "pid")
 	if err := os.Chown(locks, 50001, 50001); err != nil {
@@ -251,12 +251,11 @@ func TestAnotherUsersRights(t *testing.T) {
 	}
 	signalTo(t, pid, unix.SIGKILL)
 	s.ends(76, "undone")
-	if said := s.err.String(); strings.Count(said, "(sleep) runs with another user's rights") != 1 {
+	if said := s.err.String(); strings.Count(said, "(sleep) runs as another user") != 1 {
 		t.Errorf("it said %q", said)
 	}
 }
 
-// TestHarmlessSignalsWhileWaiting: a window that changes its size, and a Ctrl-Z with a fg, do not end the wait.
 func TestHarmlessSignalsWhileWaiting(t *testing.T) {
 	t.Parallel()
 	locks := lockFolder(t)
@@ -275,7 +274,7 @@ func TestHarmlessSignalsWhileWaiting(t *testing.T) {
 	waiter.ends(0, "my turn")
 }
 
-// TestStoppedByHand: a SIGTSTP stops locker and its command; a SIGCONT continues both.
+// SIGTSTP stops locker and the command, and SIGCONT resumes both.
 func TestStoppedByHand(t *testing.T) {
 	t.Parallel()
 	file := filepath.Join(t.TempDir(), "pid")
@@ -292,15 +291,15 @@ func TestStoppedByHand(t *testing.T) {
 	s.ends(exitSignal+15, "")
 }
 
-// TestOrphans: as the first process of a container, locker buries what the command leaves behind.
+// As a container's first process, locker reaps orphans.
 func TestOrphans(t *testing.T) {
+	servertest.Long(t)
 	t.Parallel()
 	s := asFirst(t, `(sleep 0.1 & sleep 0.1 &); sleep 1; grep -l "^State:.*Z" /proc/[0-9]*/status | wc -l; echo $$ >"$0/done"`, t.TempDir())
 	s.ends(0, "0\n")
 }
 
-// TestFirstDies: as the first process of a container, which cannot send itself a signal that ends it, locker has the exit code of one that
-// died of it.
+// A container's first process cannot kill itself, so it exits with 128 plus the signal.
 func TestFirstDies(t *testing.T) {
 	t.Parallel()
 	asFirst(t, `kill -TERM 1; sleep 100`).ends(128+15, "")
@@ -324,8 +323,9 @@ func asFirst(t *testing.T, script string, args ...string) *started {
 	return s
 }
 
-// TestRenewedAfterAll: what got SIGTERM because renewals failed does not go on when one gets through after all.
+// A command that got SIGTERM for failing renewals is killed even if renewals recover.
 func TestRenewedAfterAll(t *testing.T) {
+	servertest.Long(t)
 	t.Parallel()
 	const ttl, grace = 3 * time.Second, time.Second
 	locks, work := lockFolder(t), t.TempDir()
@@ -344,9 +344,9 @@ func TestRenewedAfterAll(t *testing.T) {
 	s.ends(76, "was lost: expiring")
 }
 
-// TestWorkerOfAShell: a shell dies of SIGTERM at once, while what it runs puts things away. That belongs to the job: it has the lock
-// until it has ended, and the grace.
+// A shell's workers keep the lock and the grace period while they clean up after its death.
 func TestWorkerOfAShell(t *testing.T) {
+	servertest.Long(t)
 	t.Parallel()
 	const job = `echo $$ >"$0/shell"; sh -c 'trap "sleep 1; echo 1 >\"$0/done\"; exit" TERM; echo 1 >"$0/begun"; while :; do sleep 0.02; done' "$0"; :`
 	polite := `trap "exit 0" TERM; (` + job + `) & wait` // the shell ends at once, too, but as if nobody had told it to
@@ -396,9 +396,9 @@ func TestWorkerOfAShell(t *testing.T) {
 	}
 }
 
-// TestNobodyBeforeTheUndo: where the job has ended because renewals failed, and one gets through after all, nobody gets the lock
-// before --on-lost has ended.
+// If renewals recover after the job was stopped, the lock is held until --on-lost ends.
 func TestNobodyBeforeTheUndo(t *testing.T) {
+	servertest.Long(t)
 	t.Parallel()
 	const ttl, grace = 3 * time.Second, time.Second
 	locks, work := lockFolder(t), t.TempDir()

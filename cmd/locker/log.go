@@ -3,19 +3,47 @@ package main
 import (
 	"context"
 	"log/slog"
-	"os"
+	"slices"
+	"strings"
+	"sync/atomic"
+
+	"github.com/redis/go-redis/v9/logging"
 )
 
-// runLogger prints the Client's warnings, except for a loss, which run reports itself.
-func runLogger() *slog.Logger {
-	return slog.New(withoutLosses{slog.NewTextHandler(os.Stderr, &slog.HandlerOptions{Level: slog.LevelWarn})})
+// silenceClientLibraries stops go-redis from logging the errors that it also returns.
+func silenceClientLibraries() { logging.Disable() }
+
+// warningHandler is a [slog.Handler] that prints the library's warnings like the command's own.
+type warningHandler struct {
+	printed *atomic.Int64 // the number of warnings
+	attrs   []slog.Attr
 }
 
-type withoutLosses struct{ slog.Handler }
+func (warningHandler) Enabled(_ context.Context, level slog.Level) bool {
+	return level >= slog.LevelWarn
+}
 
-func (h withoutLosses) Handle(ctx context.Context, record slog.Record) error {
-	if record.Message == "lock lost" {
+func (h warningHandler) WithGroup(string) slog.Handler { return h }
+
+func (h warningHandler) WithAttrs(attrs []slog.Attr) slog.Handler {
+	h.attrs = slices.Concat(h.attrs, attrs)
+	return h
+}
+
+func (h warningHandler) Handle(_ context.Context, record slog.Record) error {
+	if record.Message == "lock lost" { // run reports a loss after the child has exited
 		return nil
 	}
-	return h.Handler.Handle(ctx, record)
+	var details []string
+	for _, attr := range slices.Concat(h.attrs, slices.Collect(record.Attrs)) {
+		if attr.Key != "backend" { // there is only one
+			details = append(details, attr.String())
+		}
+	}
+	if len(details) > 0 {
+		record.Message += " (" + strings.Join(details, ", ") + ")"
+	}
+	h.printed.Add(1)
+	warn("%s", record.Message)
+	return nil
 }

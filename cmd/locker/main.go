@@ -1,250 +1,121 @@
-// Command locker holds a lock while a command runs, shows who holds what, takes locks away, and checks and measures lock
-// servers. See docs/command.md, or run it without arguments.
+// Command locker runs a command under a distributed lock. It also shows and breaks locks, and checks
+// and measures lock servers. Run "locker help" or see docs/command.md.
 package main
 
 import (
 	"context"
-	"errors"
-	"flag"
 	"fmt"
-	"io"
-	"net"
 	"os"
-	"os/signal"
-	"slices"
+	"runtime"
+	"runtime/debug"
 	"strings"
-	"syscall"
-	"time"
 
-	"github.com/locker/locker"
-	"github.com/locker/locker/conformance"
-
-	_ "github.com/locker/locker/filebackend"
-	_ "github.com/locker/locker/membackend"
-	_ "github.com/locker/locker/pgbackend"
-	_ "github.com/locker/locker/redisbackend"
+	"github.com/urfave/cli/v3"
 )
 
-// The exit codes that are not a command's own: those of sysexits.h and of the shell.
-const (
-	exitOK          = 0
-	exitNo          = 1   // show: nobody holds the lock; break: none was taken away; check: the server broke a promise
-	exitUsage       = 64  // what was given is wrong: the command line, the URL, the folder of the locks
-	exitUnavailable = 69  // the lock server cannot be reached, or something else went wrong
-	exitHeld        = 75  // the lock was not acquired
-	exitLost        = 76  // the lock was lost while the command ran
-	exitCannotRun   = 126 // the command cannot be executed
-	exitNotFound    = 127 // there is no such command
-	exitSignal      = 128 // plus the signal that killed the command
-)
+const overview = `locker holds a lock while a command runs. If it cannot renew the lock, it
+stops the command before another process can acquire the lock.
 
-// command is one of the words behind locker.
-type command struct {
-	name  string
-	args  string // behind the flags
-	short string // one line
-	long  string // what it does
-	lines string // examples
-	// define adds the flags and returns what runs when they are parsed.
-	define func(fs *flag.FlagSet) func(ctx context.Context, args []string) error
-}
+Examples:
+  locker run -- ./report.sh
+  locker run --url redis://db1:6379 --key migrate -- ./migrate
+  locker show
 
-// commands in the order in which people meet them.
-func commands() []*command {
-	return []*command{runCommand, showCommand, breakCommand, checkCommand, benchCommand, completionCommand()}
-}
+Without a URL, locks are kept in this user's directory on this host.
+
+Durations are written like 500ms, 30s, 5m, 1h30m or 2d. A bare number means
+seconds. Flags take one dash or two.
+
+Exit codes:
+  1    show: the lock is free; break: no lock was broken; check: a failure
+  64   invalid arguments, URL, credentials, lock directory or state file
+  69   the server is unavailable, or another error occurred
+  75   run: the lock is held, so the command was not started
+  76   run: the lock was lost
+  126  run: the command cannot be executed
+  127  run: the command was not found
+
+Otherwise run exits with the command's code, or with 128 plus the signal that
+killed it. For SIGHUP, SIGINT and SIGTERM, locker dies of the same signal.`
 
 func main() {
-	if url := os.Getenv(serveURL); url != "" { // a holder that check kills and stops
-		if err := conformance.Serve(context.Background(), opener(url)); err != nil {
-			fmt.Fprintln(os.Stderr, err)
-			os.Exit(exitUnavailable)
-		}
-		os.Exit(exitOK)
+	silenceClientLibraries()
+	ctx := context.Background()
+	if url := os.Getenv(serveURL); url != "" {
+		os.Exit(exitCode(serve(ctx, url)))
 	}
-	os.Exit(dispatch(context.Background(), os.Args[1:]))
+	// Help prints a flag's description below its names, to fit 80 columns.
+	oneLine := cli.FlagStringer
+	cli.FlagStringer = func(f cli.Flag) string { return strings.Replace(oneLine(f), "\t", "\n", 1) }
+	os.Exit(exitCode(rootCommand().Run(ctx, os.Args)))
 }
 
-// dispatch runs one command and returns the exit code.
-func dispatch(ctx context.Context, args []string) int {
-	if len(args) == 0 {
-		fmt.Fprint(os.Stderr, overview())
-		return exitUsage
+func rootCommand() *cli.Command {
+	root := &cli.Command{
+		Name:        "locker",
+		Usage:       "run commands under distributed locks",
+		UsageText:   "locker COMMAND [options] [arguments]",
+		Description: overview,
+		Flags: []cli.Flag{
+			&cli.StringFlag{Name: "url", Usage: "the backend's `URL`", DefaultText: `$LOCKER_URL, or else "file:"`},
+			&cli.BoolFlag{Name: "version", Usage: "print the version", Local: true},
+		},
+		Commands: []*cli.Command{
+			runCommand(), showCommand(), breakCommand(), checkCommand(), benchCommand(), completionCommand(),
+			{Name: "version", Usage: "print the version", Action: printVersion},
+			helpCommand(),
+		},
+		Action:                withoutCommand,
+		HideHelpCommand:       true, // the built-in one would capture "locker show help"
+		EnableShellCompletion: os.Getenv(completing) != "",
+		OnUsageError:          flagError,
+		ExitErrHandler:        func(context.Context, *cli.Command, error) {}, // see exitCode
 	}
-	switch args[0] {
-	case "help", "--help", "-help", "-h":
-		return help(args[1:])
-	case "version", "--version", "-version":
-		fmt.Println(version())
-		return exitOK
-	}
-	for _, c := range commands() {
-		if c.name == args[0] {
-			return c.execute(ctx, args[1:])
+	for _, c := range root.Commands {
+		c.OnUsageError = flagError
+		c.Before = func(ctx context.Context, _ *cli.Command) (context.Context, error) {
+			commandName = c.FullName()
+			return ctx, nil
+		}
+		c.CommandNotFound = func(ctx context.Context, _ *cli.Command, _ string) { // "show KEY --help"
+			_ = cli.ShowCommandHelp(ctx, root, c.Name)
 		}
 	}
-	return complain("locker", usageError{fmt.Errorf("there is no command %q: see locker help", args[0])})
+	return root
 }
 
-func (c *command) execute(ctx context.Context, args []string) int {
-	fs := flag.NewFlagSet(c.name, flag.ContinueOnError)
-	fs.SetOutput(io.Discard)
-	run := c.define(fs)
-	err := fs.Parse(args)
+func withoutCommand(ctx context.Context, root *cli.Command) error {
 	switch {
-	case errors.Is(err, flag.ErrHelp):
-		fmt.Print(c.help())
-		return exitOK
-	case err != nil:
-		err = usageError{errors.New(strings.NewReplacer("flag provided but not defined: -", "unknown flag --", " for flag -", " for --").Replace(err.Error()))}
-	default:
-		err = run(ctx, fs.Args())
+	case root.Bool("version"):
+		return printVersion(ctx, root)
+	case root.Args().Present():
+		return usagef("unknown command %q", root.Args().First())
 	}
-	return complain("locker "+c.name, err)
+	root.Writer = os.Stderr
+	_ = cli.ShowRootCommandHelp(root)
+	return exitError(exitUsage)
 }
 
-// usageError is a mistake on the command line.
-type usageError struct{ error }
-
-// exitError ends the program with a code, after it has said all there is to say.
-type exitError int
-
-func (e exitError) Error() string { return fmt.Sprintf("exit code %d", int(e)) }
-
-// signalError ends the program by a signal, when all is put away: what has killed the command, or has ended the wait for the lock.
-type signalError struct {
-	signal syscall.Signal
-	unseen bool // by those who run with us: the terminal has sent it to the command alone
-}
-
-func (e signalError) Error() string { return e.signal.String() }
-
-func schemeOf(url string) string {
-	scheme, _, _ := strings.Cut(url, ":")
-	return strings.ToLower(scheme)
-}
-
-// untilSignal is a ctx that ends with the first Ctrl-C or SIGTERM, so that what is held is given back. A second one kills.
-func untilSignal(ctx context.Context) (context.Context, func()) {
-	ctx, end := context.WithCancelCause(ctx)
-	signals := make(chan os.Signal, 1)
-	signal.Notify(signals, os.Interrupt, syscall.SIGTERM)
-	go func() {
-		select {
-		case s := <-signals:
-			signal.Stop(signals)
-			end(signalError{signal: s.(syscall.Signal)})
-		case <-ctx.Done():
-		}
-	}()
-	return ctx, func() {
-		signal.Stop(signals)
-		end(nil)
+func helpCommand() *cli.Command {
+	return &cli.Command{
+		Name:      "help",
+		Usage:     "describe a command",
+		ArgsUsage: "[COMMAND]",
+		Action: func(ctx context.Context, cmd *cli.Command) error {
+			if cmd.Args().Present() {
+				return cli.ShowCommandHelp(ctx, cmd.Root(), cmd.Args().First())
+			}
+			return cli.ShowRootCommandHelp(cmd.Root())
+		},
+		ShellComplete: func(ctx context.Context, cmd *cli.Command) { cli.DefaultCompleteWithFlags(ctx, cmd.Root()) },
 	}
 }
 
-// interruptedBy is the signal that has ended a ctx, or nil.
-func interruptedBy(ctx context.Context) error {
-	if s, ok := context.Cause(ctx).(signalError); ok { //nolint:errorlint // the very cause we set
-		return s
+func printVersion(context.Context, *cli.Command) error {
+	version := "unknown"
+	if info, ok := debug.ReadBuildInfo(); ok && info.Main.Version != "" {
+		version = info.Main.Version
 	}
-	return nil
-}
-
-// complain says what went wrong, and returns the exit code.
-func complain(who string, err error) int {
-	if err == nil {
-		return exitOK
-	}
-	if code, ok := errors.AsType[exitError](err); ok {
-		return int(code)
-	}
-	if s, ok := errors.AsType[signalError](err); ok {
-		s.die()
-		return exitSignal + int(s.signal)
-	}
-	if usage, ok := errors.AsType[usageError](err); ok {
-		fmt.Fprintf(os.Stderr, "%s: %v (%s --help tells more)\n", who, usage.error, who)
-		return exitUsage
-	}
-	fmt.Fprintf(os.Stderr, "%s: %s\n", who, strings.TrimPrefix(err.Error(), "locker: "))
-	if badInput(err) {
-		return exitUsage
-	}
-	return exitUnavailable
-}
-
-// urlFlag is --url, which every command has that talks to a server.
-func urlFlag(fs *flag.FlagSet) *string {
-	return fs.String("url", "", "where the locks are: a `URL`, by default $LOCKER_URL, else file:, this user's own folder on this host")
-}
-
-func urlOf(flag string) string {
-	for _, url := range []string{flag, os.Getenv("LOCKER_URL")} {
-		if url != "" {
-			return url
-		}
-	}
-	return "file:"
-}
-
-// openLocker opens a backend for locks that other processes see too.
-func openLocker(ctx context.Context, url string) (locker.Locker, error) {
-	if schemeOf(url) == "mem" {
-		return nil, usageError{errors.New("locks at mem:// are within one process and exclude no other: use file: or a server (check and bench take mem://)")}
-	}
-	return openAny(ctx, url)
-}
-
-// openToLook is openLocker for commands that take no lock. They leave a PostgreSQL as it is: programs that may not create the sequence of
-// the tokens would refuse to go on with another's.
-func openToLook(ctx context.Context, url string) (locker.Locker, error) {
-	if strings.HasPrefix(schemeOf(url), "postgres") && !strings.Contains(url, "ddl=") {
-		separator := "?"
-		if strings.Contains(url, separator) {
-			separator = "&"
-		}
-		url += separator + "ddl=false"
-	}
-	return openLocker(ctx, url)
-}
-
-func openAny(ctx context.Context, url string) (locker.Locker, error) {
-	ctx, cancel := context.WithTimeout(ctx, 10*time.Second)
-	defer cancel()
-	l, err := locker.OpenLocker(ctx, url, locker.Config{})
-	return l, withoutEtcd(url, err)
-}
-
-// withoutEtcd says how to get what is not in this program.
-func withoutEtcd(url string, err error) error {
-	if s := schemeOf(url); err == nil || s != "etcd" && s != "etcds" || slices.Contains(locker.Schemes(), s) {
-		return err
-	}
-	return usageError{errors.New("this program was built without etcd, whose client doubles the time that it takes to start: " +
-		"CGO_ENABLED=0 go install -tags etcd -ldflags=-s github.com/locker/locker/cmd/locker@latest")}
-}
-
-// badInput tells whether what was given is wrong: a URL, or a folder and what is in it. A server that cannot be reached is not.
-func badInput(err error) bool {
-	if _, network := errors.AsType[*net.OpError](err); network || errors.Is(err, context.DeadlineExceeded) || errors.Is(err, io.EOF) || errors.Is(err, io.ErrUnexpectedEOF) {
-		return false
-	}
-	e, ok := errors.AsType[*locker.Error](err)
-	switch {
-	case !ok, errors.Is(err, locker.ErrUnavailable):
-		return false
-	case e.Backend == "file":
-		return true
-	}
-	passing := func(sign string) bool { return strings.Contains(err.Error(), sign) }
-	return e.Op == "open" && !slices.ContainsFunc(passingSigns, passing)
-}
-
-// passingSigns stand in errors of servers that may work in a minute. The clients of some keep only the text of an error of the network.
-var passingSigns = []string{
-	"did not answer within", "Error while dialing",
-	"LOADING", "max number of clients reached", "the cluster is down", "CLUSTERDOWN", // Redis
-	"(SQLSTATE 57P03)", "(SQLSTATE 53300)", "(SQLSTATE 08", // PostgreSQL starts, or has too many clients, or its pooler has no connection to it
-	"no leader", // etcd
+	_, err := fmt.Printf("locker %s (%s, %s/%s)\n", version, runtime.Version(), runtime.GOOS, runtime.GOARCH)
+	return err
 }

@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"io"
 	"os"
-	"os/exec"
 	"path/filepath"
 	"slices"
 	"strconv"
@@ -16,6 +15,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/locker/locker/internal/servertest"
 	"golang.org/x/sys/unix"
 )
 
@@ -42,8 +42,9 @@ func TestRunIsTheCommand(t *testing.T) {
 	}
 }
 
-// TestNeverBoth: one lock, a job that takes longer than its TTL, and others that want the lock too.
+// A job that outlives its TTL still excludes other runs.
 func TestNeverBoth(t *testing.T) {
+	servertest.Long(t)
 	t.Parallel()
 	locks, work := lockFolder(t), t.TempDir()
 	const ttl = 1500 * time.Millisecond
@@ -51,7 +52,7 @@ func TestNeverBoth(t *testing.T) {
 		`echo 1 >"$0/begun"; until [ -e "$0/enough" ]; do sleep 0.02; done; echo 1 >"$0/over"`, work)
 	exists(t, filepath.Join(work, "begun"))
 	for begun := time.Now(); time.Since(begun) < 3*ttl; {
-		run(t, locks, "run", "--key", "job", "--no-wait", "--", "touch", filepath.Join(work, "both")).ends(75, fmt.Sprintf("pid %d: sh -c", job.Process.Pid))
+		run(t, locks, "run", "--key", "job", "--no-wait", "--", "touch", filepath.Join(work, "both")).ends(75, fmt.Sprintf("pid %d: sh", job.Process.Pid))
 	}
 	run(t, locks, "run", "--key", "job", "--wait", "100ms", "--", "touch", filepath.Join(work, "both")).ends(75, "is held by")
 	waiter := start(t, locks, "run", "--key", "job", "--wait", "20s", "--", "cat", filepath.Join(work, "over"))
@@ -65,8 +66,9 @@ func TestNeverBoth(t *testing.T) {
 	}
 }
 
-// TestContenders: a counter that nothing but the lock protects.
+// The lock protects a counter that 100 processes increment.
 func TestContenders(t *testing.T) {
+	servertest.Long(t)
 	t.Parallel()
 	const contenders = 100
 	locks := lockFolder(t)
@@ -92,7 +94,7 @@ func TestContenders(t *testing.T) {
 // family is a command that ignores SIGTERM, has a child that does too, and writes both numbers into the file $0.
 const family = `trap "" TERM; sleep 100 & echo $$ $! >"$0"; wait; sleep 100`
 
-// TestTakenAway: SIGTERM at once, SIGKILL after the grace, to the whole group; then the compensation, once.
+// A revocation sends the group SIGTERM, then SIGKILL after the grace period, then runs --on-lost.
 func TestTakenAway(t *testing.T) {
 	t.Parallel()
 	locks, work := lockFolder(t), t.TempDir()
@@ -127,7 +129,7 @@ func TestTakenAway(t *testing.T) {
 	}
 }
 
-// freeze makes every step of a folder hang, so that renewals fail, until the function that it returns is called.
+// freeze blocks every operation on a lock directory, so that renewals fail.
 func freeze(t *testing.T, locks string) (thaw func()) {
 	t.Helper()
 	var taken []*os.File
@@ -154,7 +156,7 @@ func freeze(t *testing.T, locks string) (thaw func()) {
 	return thaw
 }
 
-// TestRenewalsFail: SIGTERM a grace before the deadline, SIGKILL at the deadline.
+// SIGTERM comes one grace period before the deadline, and SIGKILL at the deadline.
 func TestRenewalsFail(t *testing.T) {
 	t.Parallel()
 	const ttl, grace = 3 * time.Second, time.Second
@@ -194,17 +196,16 @@ func TestMaxHold(t *testing.T) {
 	run(t, lockFolder(t), "run", "--max-hold", "50ms", "--on-lost", "kill -TERM $PPID; sleep 0.1; echo undone", "--", "sleep", "100").ends(76, "undone")
 }
 
-// TestMissingInterpreter: the script is there, and what it names is not.
 func TestMissingInterpreter(t *testing.T) {
 	t.Parallel()
 	script := filepath.Join(t.TempDir(), "deploy.sh")
 	if err := os.WriteFile(script, []byte("#!/bin/sh\r\ntrue\r\n"), 0o700); err != nil {
 		t.Fatal(err)
 	}
-	run(t, lockFolder(t), "run", "--", script).ends(127, "the interpreter that its first line names does not exist")
+	run(t, lockFolder(t), "run", "--", script).ends(127, "interpreter not found")
 }
 
-// guarded waits until locker has two children: the command and its guard.
+// guarded waits until locker has two children: the command and the watchdog.
 func guarded(t *testing.T, pid int) {
 	t.Helper()
 	eventually(t, "there is a guard", func() bool {
@@ -220,7 +221,7 @@ func guarded(t *testing.T, pid int) {
 	})
 }
 
-// TestKilled: with locker die its command and the command's children; the lock is free after the TTL.
+// Killing locker kills the command's group, and the lock expires.
 func TestKilled(t *testing.T) {
 	t.Parallel()
 	locks, work := lockFolder(t), t.TempDir()
@@ -237,7 +238,7 @@ func TestKilled(t *testing.T) {
 	run(t, locks, "run", "--key", "job", "--wait", "10s", "--", "true").ends(0, "")
 }
 
-// TestKilledYoung: before there is a guard the kernel kills the command.
+// Before the watchdog starts, the kernel kills the command.
 func TestKilledYoung(t *testing.T) {
 	t.Parallel()
 	file := filepath.Join(t.TempDir(), "pid")
@@ -265,7 +266,7 @@ func TestChildKilled(t *testing.T) {
 	}
 }
 
-// TestStoppedGroup: the command is killed while all of its group is stopped. Nothing hangs, and the lock is free.
+// The lock is released if the command is killed while its group is stopped.
 func TestStoppedGroup(t *testing.T) {
 	t.Parallel()
 	locks := lockFolder(t)
@@ -284,8 +285,7 @@ func TestStoppedGroup(t *testing.T) {
 	}
 }
 
-// TestEnvironmentOfNested: a command finds each name once, and its own lock's values, also within another lock. Many programs take
-// the first value of a name.
+// A nested run replaces the variables of the outer one.
 func TestEnvironmentOfNested(t *testing.T) {
 	t.Parallel()
 	s := prepare(t, lockFolder(t), "run", "--key", "outer", "--", program, "run", "--key", "inner", "--ttl", "7s", "--", "cat", "/proc/self/environ")
@@ -303,8 +303,9 @@ func TestEnvironmentOfNested(t *testing.T) {
 	}
 }
 
-// TestNoAnswerIsNotHeld: when the wait is over and nothing could be learned, nobody is said to hold the lock.
+// A wait that gets no reply is an outage, not a conflict.
 func TestNoAnswerIsNotHeld(t *testing.T) {
+	servertest.Long(t)
 	t.Parallel()
 	locks := lockFolder(t)
 	run(t, locks, "run", "--key", "job", "--", "true").ends(0, "")
@@ -337,7 +338,7 @@ func TestSignalsArePassedOn(t *testing.T) {
 	}
 }
 
-// TestSignalWhileWaiting ends the wait, and leaves no place in the queue.
+// A signal ends the wait and removes the waiter from the queue.
 func TestSignalWhileWaiting(t *testing.T) {
 	t.Parallel()
 	locks := lockFolder(t)
@@ -360,8 +361,9 @@ func TestSignalWhileWaiting(t *testing.T) {
 	holder.ends(128+15, "")
 }
 
-// TestFullPipe: a command that cannot write keeps its lock, and one that nobody reads from dies as it would alone.
+// A command that blocks on a pipe keeps its lock, and dies of SIGPIPE if the reader exits.
 func TestFullPipe(t *testing.T) {
+	servertest.Long(t)
 	t.Parallel()
 	locks := lockFolder(t)
 	r, w, err := os.Pipe()
@@ -395,38 +397,7 @@ func TestFullPipe(t *testing.T) {
 	s.ends(128+13, "")
 }
 
-// BenchmarkOverhead compares, in one run, what locker and flock(1) add to a command. What else runs on the machine only ever
-// adds time: so the tenth fastest of a hundred is shown beside the median.
-func BenchmarkOverhead(b *testing.B) {
-	flock, err := exec.LookPath("flock")
-	if err != nil {
-		b.Skip("there is no flock to compare with")
-	}
-	locks, file := lockFolder(b), filepath.Join(b.TempDir(), "flock")
-	commands := [][]string{{"true"}, {flock, file, "true"}, {program, "run", "--url", "file://" + locks, "--", "true"}}
-	var took [3][]time.Duration
-	for b.Loop() {
-		for i, args := range commands {
-			began := time.Now()
-			if err := exec.CommandContext(b.Context(), args[0], args[1:]...).Run(); err != nil {
-				b.Fatal(err)
-			}
-			took[i] = append(took[i], time.Since(began))
-		}
-	}
-	at := func(i, percent int) float64 {
-		slices.Sort(took[i])
-		return float64(took[i][len(took[i])*percent/100]) / float64(time.Millisecond)
-	}
-	for _, percent := range []int{10, 50} {
-		theirs, ours := at(1, percent)-at(0, percent), at(2, percent)-at(0, percent)
-		b.ReportMetric(ours, fmt.Sprintf("p%d-ms-over-true", percent))
-		b.ReportMetric(ours/theirs, fmt.Sprintf("p%d-×-flock", percent))
-	}
-	b.ReportMetric(0, "ns/op")
-}
-
-// BenchmarkIdleWaiting shows what a waiter costs: about one look at a file in a second, which a test of filebackend counts.
+// BenchmarkIdleWaiting measures the CPU use of a waiter.
 func BenchmarkIdleWaiting(b *testing.B) {
 	locks := lockFolder(b)
 	file := filepath.Join(b.TempDir(), "begun")
@@ -464,12 +435,8 @@ func BenchmarkIdleWaiting(b *testing.B) {
 	b.ReportMetric(0, "ns/op")
 }
 
-// TestSize: one binary, for hosts where every megabyte is copied.
-func TestSize(t *testing.T) { small(t, program) }
-
-func small(t *testing.T, path string) {
-	t.Helper()
-	info, err := os.Stat(path)
+func TestSize(t *testing.T) {
+	info, err := os.Stat(program)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -479,8 +446,9 @@ func small(t *testing.T, path string) {
 	}
 }
 
-// TestTwoShells: what many at once write into one file is whole.
+// The output of two competing loops does not interleave.
 func TestTwoShells(t *testing.T) {
+	servertest.Long(t)
 	t.Parallel()
 	locks := lockFolder(t)
 	log := filepath.Join(t.TempDir(), "log")

@@ -1,228 +1,207 @@
 package main
 
 import (
-	"bufio"
 	"cmp"
 	"context"
-	"encoding/json"
-	"errors"
-	"flag"
 	"fmt"
 	"os"
-	"slices"
+	"strconv"
 	"strings"
-	"text/tabwriter"
 	"time"
-	"unicode"
+	"unicode/utf8"
+
+	"github.com/urfave/cli/v3"
 
 	"github.com/locker/locker"
 )
 
-var showCommand = &command{
-	name:  "show",
-	args:  "[KEY]",
-	short: "show who holds what",
-	long: `
-Lists the locks that are held, or the one that is named: who holds it, since when, until when if it is not renewed, and with
-which token. If nobody holds the named lock the exit code is 1.`,
-	lines: `
+const showHelp = `Lists the held locks. EXPIRES is the time left unless the lock is renewed,
+and "?" marks what the backend does not know. The list shortens long labels.
+
+With KEY, shows that lock in full, or exits with 1 if it is free. PostgreSQL
+advisory locks cannot be listed, so they require KEY.
+
+--json prints an array of objects with the fields key, holder, id, token,
+since, until and waiters. The last three are null if unknown. An advisory
+lock also has a session, with the fields pid, addr and label.
+
+Examples:
   locker show
   locker show report
-  locker show --json | jq -r '.[].key'`,
-	define: func(fs *flag.FlagSet) func(context.Context, []string) error {
-		url := urlFlag(fs)
-		asJSON := fs.Bool("json", false, "print a JSON array")
-		return func(ctx context.Context, args []string) error {
-			if len(args) > 1 {
-				return usageError{errors.New("give one key, or none for all (quote a key with spaces)")}
+  locker show --json | jq -r '.[].key'`
+
+func showCommand() *cli.Command {
+	return &cli.Command{
+		Name:        "show",
+		Usage:       "show locks and their holders",
+		ArgsUsage:   "[KEY]",
+		Description: showHelp,
+		Flags:       []cli.Flag{&cli.BoolFlag{Name: "json", Usage: "print JSON"}},
+		Action: func(ctx context.Context, cmd *cli.Command) error {
+			if cmd.NArg() > 1 {
+				return usagef("expected at most one key; quote a key that contains spaces")
 			}
-			l, err := openToLook(ctx, urlOf(*url))
+			l, err := openToInspect(ctx, cmd)
 			if err != nil {
 				return err
 			}
 			defer l.Close()
-			holdings, unknown := holdings(ctx, l, args)
-			if unknown == nil || len(holdings) > 0 {
-				if err := printHoldings(holdings, *asJSON, args); err != nil {
-					return err
-				}
+			if cmd.NArg() == 0 {
+				return showAll(ctx, l, cmd.Bool("json"))
 			}
-			if unknown != nil {
-				return unknown
-			}
-			if len(args) == 1 && len(holdings) == 0 {
-				return exitError(exitNo)
-			}
-			return nil
-		}
-	},
-}
-
-var breakCommand = &command{
-	name:  "break",
-	args:  "KEY",
-	short: "take a lock away from its holder",
-	long: `
-Takes a lock away, after asking. The next that waits gets it at once, while the holder may need a moment to learn that it
-has lost it: make sure that it has ended, or that what it writes to refuses old tokens.`,
-	lines: `
-  locker break report
-  locker break --yes --url redis://db1:6379 deploy`,
-	define: func(fs *flag.FlagSet) func(context.Context, []string) error {
-		url := urlFlag(fs)
-		yes := fs.Bool("yes", false, "do not ask")
-		return func(ctx context.Context, args []string) error {
-			if len(args) != 1 || args[0] == "" {
-				return usageError{errors.New("name the key of one lock, behind the flags")}
-			}
-			l, err := openToLook(ctx, urlOf(*url))
-			if err != nil {
-				return err
-			}
-			defer l.Close()
-			return breakLock(ctx, l, args[0], *yes)
-		}
-	},
-}
-
-// holdings asks the backend for what is held, sorted by key. With an error it is what was learned before.
-func holdings(ctx context.Context, l locker.Locker, keys []string) (all []locker.Holding, err error) {
-	if len(keys) == 1 {
-		h, err := inspect(ctx, l, keys[0])
-		if err == nil && h.Token != 0 {
-			all = append(all, h)
-		}
-		return all, err
+			return showKey(ctx, l, cmd.Args().First(), cmd.Bool("json"))
+		},
 	}
-	lister, ok := locker.As[locker.Lister](l)
-	if !ok {
-		return nil, errors.New("this backend cannot list its locks: name one")
+}
+
+func showAll(ctx context.Context, l locker.Locker, asJSON bool) (err error) {
+	all, listErr := list(ctx, l)
+	switch {
+	case len(all) == 0 && listErr != nil:
+	case asJSON:
+		err = showJSON(all...)
+	case len(all) == 0:
+		_, err = fmt.Println("nobody holds a lock")
+	default:
+		_, err = fmt.Print(formatTable(all, time.Now()))
 	}
-	for h, failure := range lister.List(ctx) {
-		if failure != nil {
-			err = failure
-			break
+	return cmp.Or(err, listErr)
+}
+
+func showKey(ctx context.Context, l locker.Locker, key string, asJSON bool) error {
+	h, err := inspect(ctx, l, key)
+	switch {
+	case err != nil:
+		return err
+	case h.held() && asJSON:
+		return showJSON(h)
+	case h.held():
+		_, err = fmt.Print(formatDetails(h, time.Now()))
+		return err
+	case asJSON:
+		err = showJSON()
+	default:
+		_, err = fmt.Println(display(key), "is free")
+	}
+	warnIfURL(key)
+	return cmp.Or[error](err, exitError(exitNo))
+}
+
+type holdingJSON struct {
+	Key     string       `json:"key"`
+	Holder  string       `json:"holder"`
+	ID      string       `json:"id"`
+	Token   uint64       `json:"token"`
+	Since   *time.Time   `json:"since"`
+	Until   *time.Time   `json:"until"`
+	Waiters *int         `json:"waiters"`
+	Session *sessionJSON `json:"session,omitempty"`
+}
+
+type sessionJSON struct {
+	PID   int    `json:"pid"`
+	Addr  string `json:"addr"`
+	Label string `json:"label"`
+}
+
+func showJSON(holdings ...holding) error {
+	all := make([]holdingJSON, len(holdings))
+	for i, h := range holdings {
+		all[i] = holdingJSON{Key: h.Key, Holder: h.Holder, ID: h.ID, Token: h.Token}
+		if !h.Since.IsZero() {
+			all[i].Since = &h.Since
 		}
-		all = append(all, h)
+		if h.Remaining > 0 {
+			all[i].Until = new(time.Now().Add(h.Remaining))
+		}
+		if h.Waiters >= 0 {
+			all[i].Waiters = &h.Waiters
+		}
+		if s := h.session; s != nil {
+			all[i].Session = &sessionJSON{PID: s.PID, Addr: s.Addr, Label: s.Label}
+		}
 	}
-	slices.SortFunc(all, func(a, b locker.Holding) int { return cmp.Compare(a.Key, b.Key) })
-	return slices.CompactFunc(all, func(a, b locker.Holding) bool { return a.Key == b.Key }), err
+	return printJSON(os.Stdout, all, "  ")
 }
 
-func inspect(ctx context.Context, l locker.Locker, key string) (locker.Holding, error) {
-	inspector, ok := locker.As[locker.Inspector](l)
-	if !ok {
-		return locker.Holding{}, errors.New("this backend cannot tell who holds a lock")
+// formatTable fits the locks into 80 columns. It never shortens a key, which show and break need
+// in full. A long key gets a line of its own.
+func formatTable(all []holding, now time.Time) string {
+	const (
+		row          = "%-*s  %-*s  %4s  %7s  %7s\n"
+		keyAndHolder = 54 // the columns that row leaves
+		maxKeyWidth  = 20
+	)
+	keyWidth, holderWidth := len("KEY"), len("HOLDER")
+	for _, h := range all {
+		if n := utf8.RuneCountInString(display(h.Key)); n <= maxKeyWidth {
+			keyWidth = max(keyWidth, n)
+		}
+		holderWidth = max(holderWidth, utf8.RuneCountInString(h.holder()))
 	}
-	return inspector.Inspect(ctx, key)
+	holderWidth = min(holderWidth, keyAndHolder-keyWidth)
+
+	var b strings.Builder
+	fmt.Fprintf(&b, row, keyWidth, "KEY", holderWidth, "HOLDER", "AGE", "EXPIRES", "WAITERS")
+	for _, h := range all {
+		key, age, expires, waiters := display(h.Key), "?", "?", "?"
+		if utf8.RuneCountInString(key) > keyWidth {
+			fmt.Fprintln(&b, key)
+			key = ""
+		}
+		if !h.Since.IsZero() {
+			age = shortDuration(now.Sub(h.Since))
+		}
+		if h.Remaining > 0 {
+			expires = shortDuration(h.Remaining)
+		}
+		if h.Waiters >= 0 {
+			waiters = strconv.Itoa(h.Waiters)
+		}
+		fmt.Fprintf(&b, row, keyWidth, key, holderWidth, shorten(h.holder(), holderWidth), age, expires, waiters)
+	}
+	return b.String()
 }
 
-// shown is a holding in JSON.
-type shown struct {
-	Key     string     `json:"key"`
-	Holder  string     `json:"holder"`
-	ID      string     `json:"id"`
-	Token   uint64     `json:"token"`
-	Since   *time.Time `json:"since"` // null where the backend does not know
-	Until   *time.Time `json:"until"` // the same
-	Waiters *int       `json:"waiters"`
-}
-
-func newShown(h locker.Holding, now time.Time) shown {
-	s := shown{Key: h.Key, Holder: h.Holder, ID: h.ID, Token: h.Token}
+// formatDetails describes one lock, omitting what the backend does not know.
+func formatDetails(h holding, now time.Time) string {
+	var b strings.Builder
+	fmt.Fprintf(&b, "KEY      %s\nHOLDER   %s\n", display(h.Key), h.holder())
+	if h.Token != 0 {
+		fmt.Fprintf(&b, "TOKEN    %d\n", h.Token)
+	}
 	if !h.Since.IsZero() {
-		s.Since = &h.Since
+		fmt.Fprintf(&b, "SINCE    %s (%s ago)\n", h.Since.Local().Format(time.DateTime), shortDuration(now.Sub(h.Since)))
 	}
 	if h.Remaining > 0 {
-		until := now.Add(h.Remaining)
-		s.Until = &until
+		fmt.Fprintf(&b, "EXPIRES  in %s unless renewed\n", shortDuration(h.Remaining))
 	}
 	if h.Waiters >= 0 {
-		s.Waiters = &h.Waiters
+		fmt.Fprintf(&b, "WAITERS  %d\n", h.Waiters)
 	}
-	return s
+	return b.String()
 }
 
-// printHoldings prints holdings as a table or as JSON.
-func printHoldings(holdings []locker.Holding, asJSON bool, keys []string) error {
-	now := time.Now()
-	all := make([]shown, 0, len(holdings))
-	for _, h := range holdings {
-		all = append(all, newShown(h, now))
+// shorten cuts the middle, so that a default label keeps the start of the host name and the pid.
+func shorten(text string, width int) string {
+	runes := []rune(text)
+	if len(runes) <= width {
+		return text
 	}
-	if asJSON {
-		out := json.NewEncoder(os.Stdout)
-		out.SetIndent("", "  ")
-		return out.Encode(all)
-	}
-	if len(all) == 0 {
-		if len(keys) == 1 {
-			_, err := fmt.Fprintf(os.Stdout, "%s is free\n", plain(keys[0]))
-			return err
-		}
-		_, err := fmt.Fprintln(os.Stdout, "nobody holds a lock")
-		return err
-	}
-	table := tabwriter.NewWriter(os.Stdout, 0, 8, 2, ' ', 0)
-	fmt.Fprintln(table, "KEY\tHOLDER\tTOKEN\tSINCE\tUNTIL\tWAITERS")
-	for _, s := range all {
-		since, until, waiters := "?", "?", "?"
-		if s.Since != nil {
-			since = s.Since.Local().Format("2006-01-02 15:04:05")
-		}
-		if s.Until != nil {
-			until = fmt.Sprintf("%s (in %v)", s.Until.Local().Format("15:04:05"), s.Until.Sub(now).Round(100*time.Millisecond))
-		}
-		if s.Waiters != nil {
-			waiters = fmt.Sprint(*s.Waiters)
-		}
-		fmt.Fprintf(table, "%s\t%s\t%d\t%s\t%s\t%s\n", plain(s.Key), plain(s.Holder), s.Token, since, until, waiters)
-	}
-	return table.Flush()
+	return string(runes[:(width-1)/2]) + "…" + string(runes[len(runes)-width/2:])
 }
 
-// plain keeps the key or label of a stranger from playing with the terminal.
-func plain(text string) string {
-	return strings.Map(func(r rune) rune {
-		if unicode.IsPrint(r) {
-			return r
-		}
-		return '?'
-	}, text)
-}
-
-// breakLock takes a lock away from whoever holds it now, and from nobody else.
-func breakLock(ctx context.Context, l locker.Locker, key string, yes bool) error {
-	breaker, ok := locker.As[locker.Breaker](l)
-	if !ok {
-		return errors.New("this backend cannot take locks away")
+// shortDuration rounds d down to about four characters.
+func shortDuration(d time.Duration) string {
+	switch {
+	case d < 10*time.Second:
+		return fmt.Sprintf("%.1fs", max(d, 0).Truncate(100*time.Millisecond).Seconds())
+	case d < 2*time.Minute:
+		return fmt.Sprintf("%ds", d/time.Second)
+	case d < 2*time.Hour:
+		return fmt.Sprintf("%dm", d/time.Minute)
+	case d < 2*day:
+		return fmt.Sprintf("%dh", d/time.Hour)
 	}
-	h, err := inspect(ctx, l, key)
-	if err != nil {
-		return err
-	}
-	if h.Token == 0 {
-		fmt.Fprintf(os.Stderr, "locker break: %s is free\n", plain(key))
-		return exitError(exitNo)
-	}
-	who := fmt.Sprintf("%s (held by %s, token %d)", plain(key), plain(h.Holder), h.Token)
-	if !yes {
-		if !isTerminal(os.Stdin) {
-			return usageError{errors.New("nobody can be asked here: give --yes")}
-		}
-		fmt.Fprintf(os.Stderr, "Take away %s? Its holder may still be at work. [y/N] ", who)
-		answer, _ := bufio.NewReader(os.Stdin).ReadString('\n')
-		if a := strings.ToLower(strings.TrimSpace(answer)); a != "y" && a != "yes" {
-			fmt.Fprintln(os.Stderr, "left alone")
-			return exitError(exitNo)
-		}
-	}
-	if err := breaker.Break(ctx, h); errors.Is(err, locker.ErrLost) {
-		fmt.Fprintf(os.Stderr, "locker break: %s has been released meanwhile\n", who)
-		return exitError(exitNo)
-	} else if err != nil {
-		return err
-	}
-	_, err = fmt.Fprintf(os.Stdout, "taken away: %s\n", who)
-	return err
+	return fmt.Sprintf("%dd", d/day)
 }

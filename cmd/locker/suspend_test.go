@@ -43,15 +43,14 @@ func runOnSuspendedMachine() int {
 		return exitUsage
 	}
 	time.AfterFunc(200*time.Millisecond, func() { m.slept.Store(int64(2 * ttl)) })
-	o := &runOptions{key: "job", ttl: ttl, grace: ttl / 3, argv: []string{"sleep", "100"}, signals: make(chan os.Signal)}
+	o := runOptions{key: "job", ttl: ttl, grace: ttl / 3, argv: []string{"sleep", "100"}}
 	if o.path, err = exec.LookPath("sleep"); err != nil {
 		return exitNotFound
 	}
-	return complain("locker run", o.hold(context.Background(), client))
+	return exitCode(newJob(o).hold(context.Background(), client))
 }
 
-// TestSuspend: somebody else may have the lock when the machine wakes up, so the command is killed at once. Timers do not tell: they
-// stood still, too.
+// A command whose lock expired during a suspend is killed at once, although no timer has fired.
 func TestSuspend(t *testing.T) {
 	t.Parallel()
 	s := prepare(t, lockFolder(t))

@@ -16,6 +16,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/locker/locker/internal/servertest"
 	"golang.org/x/sys/unix"
 )
 
@@ -130,7 +131,7 @@ func (x *pty) code() int {
 	return codeOf(x.cmd)
 }
 
-// TestTerminal: the command can read from the terminal, knows it for one, and gets its Ctrl-C.
+// The command can read from the terminal and gets Ctrl-C.
 func TestTerminal(t *testing.T) {
 	t.Parallel()
 	x := atTerminal(t, lockFolder(t), program, "run", "--", "sh", "-c",
@@ -146,7 +147,7 @@ func TestTerminal(t *testing.T) {
 	}
 }
 
-// TestJobControl: Ctrl-Z gives the terminal back to the shell, fg continues, and the shell has it again at the end.
+// The terminal returns to the shell after Ctrl-Z and after the command exits.
 func TestJobControl(t *testing.T) {
 	t.Parallel()
 	locks := lockFolder(t)
@@ -181,8 +182,9 @@ func TestJobControl(t *testing.T) {
 	}
 }
 
-// TestLostWhileStopped: a command that was stopped for longer than its lease never goes on.
+// A command that was stopped for longer than the TTL is not resumed.
 func TestLostWhileStopped(t *testing.T) {
+	servertest.Long(t)
 	t.Parallel()
 	file := filepath.Join(t.TempDir(), "pid")
 	x := atTerminal(t, lockFolder(t), "/bin/sh", "-i")
@@ -205,7 +207,7 @@ func TestLostWhileStopped(t *testing.T) {
 	}
 }
 
-// TestStoppedCompensation: a Ctrl-Z while --on-lost runs gives the terminal back to the shell, and fg goes on with it.
+// Ctrl-Z and fg work during --on-lost.
 func TestStoppedCompensation(t *testing.T) {
 	t.Parallel()
 	x := atTerminal(t, lockFolder(t), "/bin/sh", "-i")
@@ -221,18 +223,17 @@ func TestStoppedCompensation(t *testing.T) {
 	x.expect("ready> ")
 }
 
-// TestBreakAsks at a terminal, and refuses where nobody can be asked.
 func TestBreakAsks(t *testing.T) {
 	t.Parallel()
 	locks := lockFolder(t)
 	file := filepath.Join(t.TempDir(), "pid")
 	holder := start(t, locks, "run", "--key", "job", "--grace", "100ms", "--", "sh", "-c", `echo $$ >"$0"; exec sleep 100`, file)
 	exists(t, file)
-	run(t, locks, "break", "job").ends(64, "give --yes")
+	run(t, locks, "break", "job").ends(64, "pass --yes")
 	x := atTerminal(t, locks, program, "break", "job")
-	x.expect("Take away job (held by ")
+	x.expect("Break job (held by ")
 	x.types("n\n")
-	x.expect("left alone")
+	x.expect("canceled")
 	if code := x.code(); code != 1 {
 		t.Errorf("exit code %d, want 1", code)
 	}
@@ -243,9 +244,24 @@ func TestBreakAsks(t *testing.T) {
 	holder.ends(76, "taken")
 }
 
-// TestBrokenPromise: on a terminal check shows its progress, and in red what failed, unless NO_COLOR is set; the exit code is 1. The
-// folder keeps no promise, because somebody deletes its files.
+func TestLongWaitIsExplained(t *testing.T) {
+	servertest.Long(t)
+	t.Parallel()
+	locks := lockFolder(t)
+	holder := hold(t, locks, "--key", "job", "--holder", "night shift")
+	piped := start(t, locks, "run", "--key", "job", "true")
+	x := atTerminal(t, locks, program, "run", "--key", "job", "echo", "my turn")
+	x.expect(`waiting for "job", which is held by night`)
+	holder.stop()
+	x.expect(" shift\r\nmy turn")
+	if got := piped.output(); got != "" {
+		t.Errorf("got %q without a terminal, want no output", got)
+	}
+}
+
+// On a terminal, check shows progress and colors failures, which deleting the state files causes.
 func TestBrokenPromise(t *testing.T) {
+	servertest.Long(t)
 	t.Parallel()
 	dir := lockFolder(t)
 	x := atTerminal(t, dir, program, "check", "--ttl", "500ms", "--at-once", "32")
@@ -284,7 +300,6 @@ func TestBrokenPromise(t *testing.T) {
 	x.code()
 }
 
-// TestNohup: what the parent has ignored stays ignored.
 func TestNohup(t *testing.T) {
 	t.Parallel()
 	file := filepath.Join(t.TempDir(), "pids")

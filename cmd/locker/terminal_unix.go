@@ -9,10 +9,10 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// terminal is the one that we were started at; nil if there is none.
+// terminal is the controlling terminal. A nil *terminal means that there is none.
 type terminal struct {
 	file *os.File
-	lent bool // to the command
+	lent bool // to the child
 }
 
 func openTerminal() *terminal {
@@ -23,7 +23,7 @@ func openTerminal() *terminal {
 	return &terminal{file: file}
 }
 
-// ours tells whether the terminal talks to our process group.
+// ours reports whether locker's process group is in the foreground.
 func (t *terminal) ours() bool {
 	if t == nil {
 		return false
@@ -34,25 +34,25 @@ func (t *terminal) ours() bool {
 
 func (t *terminal) isLent() bool { return t != nil && t.lent }
 
-// give makes the terminal talk to another group.
+// give puts another process group in the foreground.
 func (t *terminal) give(group int) {
 	t.lent = true
-	t.talkTo(group)
+	t.setForeground(group)
 }
 
-// take makes the terminal talk to our group again, and tells whether it was lent.
+// take returns locker to the foreground, and reports whether the terminal was lent.
 func (t *terminal) take() bool {
 	if !t.isLent() {
 		return false
 	}
 	t.lent = false
-	t.talkTo(unix.Getpgrp())
+	t.setForeground(unix.Getpgrp())
 	return true
 }
 
-// talkTo may be called from the background, where the terminal asks who does that to stop, unless he ignores it.
-func (t *terminal) talkTo(group int) {
-	signal.Ignore(unix.SIGTTOU) // for good: a Reset would not undo it
+// setForeground ignores SIGTTOU, which would stop a caller in the background.
+func (t *terminal) setForeground(group int) {
+	signal.Ignore(unix.SIGTTOU) // permanent: signal.Reset does not undo it
 	_ = unix.IoctlSetPointerInt(int(t.file.Fd()), unix.TIOCSPGRP, group)
 }
 

@@ -1,0 +1,58 @@
+//go:build unix
+
+package main
+
+import (
+	"os"
+	"os/signal"
+	"syscall"
+	"time"
+
+	"golang.org/x/sys/unix"
+)
+
+// forwarded lists the signals that run catches. It passes all but SIGPIPE to the child.
+var forwarded = []os.Signal{
+	unix.SIGHUP, unix.SIGINT, unix.SIGQUIT, unix.SIGTERM, unix.SIGUSR1, unix.SIGUSR2,
+	unix.SIGALRM, unix.SIGWINCH, unix.SIGPIPE, unix.SIGTSTP,
+}
+
+// endsWait reports whether s ends locker while there is no child. For SIGTSTP it stops locker.
+func endsWait(s os.Signal) bool {
+	switch s {
+	case unix.SIGWINCH, unix.SIGPIPE:
+		return false
+	case unix.SIGTSTP:
+		if !orphaned() {
+			stopSelf(unix.Getpid())
+		}
+		return false
+	}
+	return true
+}
+
+func isTermination(s syscall.Signal) bool {
+	return s == unix.SIGHUP || s == unix.SIGINT || s == unix.SIGTERM
+}
+
+// die kills locker with the signal. Bash aborts a script on Ctrl-C only if its child dies of SIGINT,
+// and systemd counts death by SIGTERM as success. die returns for signals that Go ignores or turns
+// into a stack dump, and in a container's first process, which cannot kill itself.
+func (e signalError) die() {
+	if signal.Ignored(e.signal) || unix.Getpid() == 1 {
+		return
+	}
+	dies := isTermination(e.signal)
+	if dies {
+		signal.Reset(e.signal)
+	}
+	switch {
+	case e.childOnly && (e.signal == unix.SIGINT || e.signal == unix.SIGQUIT):
+		_ = unix.Kill(0, e.signal) // the terminal would have signaled a calling script too
+	case dies:
+		_ = unix.Kill(unix.Getpid(), e.signal)
+	}
+	if dies {
+		<-time.NewTimer(time.Second).C // delivery is asynchronous
+	}
+}

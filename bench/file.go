@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"hash/fnv"
 	"os"
+	"os/exec"
 	"path/filepath"
 	"syscall"
 	"time"
@@ -30,8 +31,37 @@ var fileSystem = system{
 		{name: "flock(2)", open: openFlock, mute: true},
 	},
 	scenarios: []scenario{
-		uncontended, handoff, goroutines, alone(crowds), memory, alone(holding(10_000)), uniqueKeys,
+		uncontended, handoff, goroutines, alone(crowds), memory, alone(holding(10_000)), uniqueKeys, command,
 	},
+}
+
+var command = scenario{
+	name: "command", title: "locker run -- true",
+	figures: []figure{{"median time added to true", "ms", true}},
+	alone:   true, run: runCommand,
+}
+
+// runCommand measures the command as a plain go install builds it.
+func runCommand(ctx context.Context, b *bench, _ peer) ([]float64, error) {
+	dir, err := os.MkdirTemp("", "locker-bench-")
+	if err != nil {
+		return nil, err
+	}
+	defer os.RemoveAll(dir)
+	program := filepath.Join(dir, "locker")
+	build := exec.CommandContext(ctx, "go", "build", "-C", "..", "-buildvcs=false", "-o", program, "./cmd/locker")
+	if out, err := build.CombinedOutput(); err != nil {
+		return nil, fmt.Errorf("building the command from the parent directory: %w: %s", err, out)
+	}
+	measure := func(name string, args ...string) (time.Duration, error) {
+		return medianTime(b.short(time.Second), func() error { return exec.CommandContext(ctx, name, args...).Run() })
+	}
+	bare, err := measure("true")
+	if err != nil {
+		return nil, err
+	}
+	locked, err := measure(program, "run", "--url", b.url, "--", "true")
+	return []float64{milliseconds(locked - bare)}, err
 }
 
 // nobody is the monitor of what has no server.

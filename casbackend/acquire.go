@@ -30,12 +30,16 @@ func (b *Backend) acquire(ctx context.Context, req locker.Request) (locker.Lease
 	released := b.waiters.add(req.Key)
 	defer b.waiters.remove(req.Key, released)
 	var held error // the result of the previous poll
+	mayYield := !req.NoWait
 	for {
 		start := time.Now()
-		lease, seen, err := b.tryAcquire(ctx, req)
+		lease, seen, err := b.tryAcquire(ctx, req, mayYield && b.hasTimeToYield(ctx))
 		switch {
 		case err == nil:
 			return lease, nil
+		case errors.Is(err, errYield):
+			mayYield = false
+			b.pause(ctx, req.Key, seen, nil)
 		case errors.Is(err, locker.ErrHeld) && !req.NoWait:
 			held = err
 			b.pause(ctx, req.Key, seen, released)
@@ -49,18 +53,22 @@ func (b *Backend) acquire(ctx context.Context, req locker.Request) (locker.Lease
 	}
 }
 
-// tryAcquire takes the key if it is free. Otherwise it returns the holder's version and a HeldError.
-func (b *Backend) tryAcquire(ctx context.Context, req locker.Request) (lease locker.Lease, seen Version, err error) {
+// tryAcquire takes the key if it is free. It also returns the version that it read.
+func (b *Backend) tryAcquire(
+	ctx context.Context, req locker.Request, mayYield bool,
+) (lease locker.Lease, seen Version, err error) {
 	lease = locker.Lease{Key: req.Key, ID: req.ID, Holder: req.Holder, TTL: req.TTL}
 	err = b.update(ctx, req.Key, func(ctx context.Context, e Entry) error {
+		seen = e.Version
 		switch {
 		case b.finished.Has(req.ID): // checked after the read: see withdraw
 			return errFinished
 		case e.heldBy(req.ID): // a repeated request keeps its token
 			lease.Token = e.Token
 		case e.held():
-			seen = e.Version
 			return &locker.HeldError{Key: req.Key, Holder: e.Holder, Remaining: e.remaining()}
+		case mayYield && b.turnIsOver(e):
+			return errYield
 		default:
 			lease.Token = e.nextToken()
 		}

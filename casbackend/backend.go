@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"context"
 	"errors"
-	"fmt"
 	"io"
 	"log/slog"
 	"time"
@@ -79,7 +78,7 @@ func (b *Backend) Close() error {
 	first := b.gate.Close()
 	b.gate.Wait()
 	if closer, ok := b.store.(io.Closer); ok && first {
-		_ = closer.Close() // no write is pending, and pools report connections that broke earlier
+		_ = closer.Close() // a pool returns errors for connections that were already broken
 	}
 	return nil
 }
@@ -103,7 +102,7 @@ func (b *Backend) call(ctx context.Context, op, key string, f func(context.Conte
 // deleted during an attempt that succeeds.
 const attemptTimeout = 10 * time.Second
 
-var errTimeout = backend.Unavailable(fmt.Errorf("no reply within %v", attemptTimeout))
+var errTimeout = backend.Unavailable(errors.New("the store did not reply in time"))
 
 // update reads the key and calls decide, which may write it. After a conflict it starts over.
 func (b *Backend) update(ctx context.Context, key string, decide func(context.Context, Entry) error) error {
@@ -116,18 +115,25 @@ func (b *Backend) update(ctx context.Context, key string, decide func(context.Co
 }
 
 func (b *Backend) attempt(ctx context.Context, key string, decide func(context.Context, Entry) error) error {
-	deadline := time.Now().Add(attemptTimeout)
+	return within(ctx, attemptTimeout, func(ctx context.Context) error {
+		entry, err := b.store.Get(ctx, key)
+		if err != nil {
+			return err
+		}
+		if entry.Now.IsZero() || entry.Version != "" && entry.Written.IsZero() {
+			return errors.New("the store did not set Entry.Now or Entry.Written")
+		}
+		return decide(ctx, entry)
+	})
+}
+
+// within calls f with a timeout. It discards a late result, even a success.
+func within(ctx context.Context, timeout time.Duration, f func(context.Context) error) error {
+	deadline := time.Now().Add(timeout)
 	ctx, cancel := context.WithDeadline(ctx, deadline)
 	defer cancel()
-	entry, err := b.store.Get(ctx, key)
-	if err == nil && (entry.Now.IsZero() || entry.Version != "" && entry.Written.IsZero()) {
-		return errors.New("the store did not set Entry.Now or Entry.Written")
+	if err := f(ctx); time.Now().Before(deadline) {
+		return err
 	}
-	if err == nil {
-		err = decide(ctx, entry)
-	}
-	if !time.Now().Before(deadline) {
-		return errTimeout
-	}
-	return err
+	return errTimeout
 }

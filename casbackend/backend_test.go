@@ -144,6 +144,53 @@ func TestFailingWatcherFallsBackToPolling(t *testing.T) {
 	})
 }
 
+func TestBusyProcessYields(t *testing.T) {
+	run(t, func(f fixture) {
+		const limit = time.Minute
+		start, served := time.Now(), make(chan error, 1)
+		lease := f.acquire(f.b, "k")
+		go func() {
+			req := request("k")
+			req.TTL = time.Second
+			_, err := f.open(&link{Store: f.store}).Acquire(f.Context(), req)
+			served <- err
+		}()
+		for len(served) == 0 && time.Since(start) < limit {
+			time.Sleep(200 * time.Millisecond)
+			f.want(f.b.Release(f.Context(), lease), nil)
+			lease = f.acquire(f.b, "k")
+		}
+		f.want(<-served, nil)
+		if waited := time.Since(start); waited >= limit {
+			f.Errorf("the other process waited for %v", waited)
+		}
+	})
+}
+
+func TestReleaseOfExpiredLeaseDefeatsDelayedRenewal(t *testing.T) {
+	run(t, func(f fixture) {
+		lease := f.acquire(f.b, "k")
+		f.link.nextPut = func(deliver putFunc) (Version, error) {
+			time.Sleep(lease.TTL)
+			f.want(f.b.Release(f.Context(), lease), locker.ErrLost)
+			_, err := deliver()
+			f.want(err, ErrConflict)
+			return "", err
+		}
+		_, err := f.b.Extend(f.Context(), lease)
+		f.want(err, locker.ErrUnavailable)
+	})
+}
+
+func TestInvalidRequestIsWithdrawnLocally(t *testing.T) {
+	run(t, func(f fixture) {
+		f.want(f.b.Release(f.Context(), locker.Lease{ID: "id"}), nil)
+		if f.link.requests > 0 {
+			f.Errorf("%d requests for an empty key", f.link.requests)
+		}
+	})
+}
+
 func TestExpiryIgnoresClockSkew(t *testing.T) {
 	for _, skew := range []time.Duration{-48 * time.Hour, 48 * time.Hour} {
 		run(t, func(f fixture) {
@@ -212,8 +259,8 @@ func TestSlowAttemptIsNotAGrant(t *testing.T) {
 func TestTokensSurviveDeletionAndClockSetBack(t *testing.T) {
 	run(t, func(f fixture) {
 		var last uint64
-		for day := range time.Duration(3) {
-			f.store.setSkew(-24 * time.Hour * day)
+		for _, skew := range []time.Duration{0, -time.Hour, -48 * time.Hour} {
+			f.store.setSkew(skew)
 			lease := f.acquire(f.b, "k")
 			if lease.Token <= last {
 				f.Errorf("token %d after %d", lease.Token, last)

@@ -5,7 +5,8 @@
 // handoff, [Lister] for List, and [Deleter] to have unused records removed.
 //
 // An uncontended Acquire takes two requests. Extend and Release take one each. Waiters are not
-// queued, so a process that reacquires a key without pause can keep it from other processes.
+// queued. To give other processes a chance, a Backend that keeps reacquiring a key leaves it free for
+// one poll interval in sixteen.
 //
 // Only the store's clock decides when a lease expires. Setting it forward shortens leases.
 //

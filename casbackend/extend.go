@@ -34,17 +34,20 @@ func (b *Backend) overwrite(ctx context.Context, lease locker.Lease, write func(
 		return errForeign
 	}
 	if time.Now().Before(last.expires) {
-		if err := write(ctx, last.version); !errors.Is(err, ErrConflict) {
+		// Give up on a dead connection while there is still time to try another.
+		timeout := min(max(lease.TTL/3, slowReply), attemptTimeout)
+		err := within(ctx, timeout, func(ctx context.Context) error { return write(ctx, last.version) })
+		if !errors.Is(err, ErrConflict) {
 			return err
 		}
 	}
 	return b.update(ctx, lease.Key, func(ctx context.Context, e Entry) error {
 		switch {
-		case e.ID != lease.ID || e.Token != lease.Token:
+		case e.ID != lease.ID || e.Token != lease.Token: // taken over, broken or deleted
 		case e.held():
 			return write(ctx, e.Version)
 		case e.TTL == 0:
-			b.released.Add(lease.ID) // by a call that may not have returned yet
+			b.released.Add(lease.ID) // a concurrent Release wrote this, and may not have returned yet
 		}
 		return locker.ErrLost
 	})

@@ -28,16 +28,23 @@ func (b *Backend) release(ctx context.Context, lease locker.Lease) error {
 		}
 		return err
 	})
-	if errors.Is(err, locker.ErrLost) && b.released.Has(lease.ID) {
+	switch {
+	case !errors.Is(err, locker.ErrLost):
+		return err
+	case b.released.Has(lease.ID):
 		return nil
 	}
-	return err
+	_ = b.withdraw(ctx, lease.Key, lease.ID) // stops a delayed renewal; the lease is lost either way
+	return locker.ErrLost
 }
 
 // withdraw undoes a request whose outcome is unknown. The request is already in b.finished, so any
 // write of it that is still in flight expects a version that was read before this call. It is
 // enough that the key moves on to another version.
 func (b *Backend) withdraw(ctx context.Context, key, id string) error {
+	if valid := (locker.Request{Key: key, ID: id, TTL: locker.MinTTL}).Validate() == nil; !valid {
+		return nil // Acquire sent nothing
+	}
 	var first *Entry
 	return b.update(ctx, key, func(ctx context.Context, e Entry) error {
 		if first == nil {

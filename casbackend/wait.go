@@ -2,9 +2,11 @@ package casbackend
 
 import (
 	"context"
+	"errors"
 	"math/rand/v2"
 	"slices"
 	"sync"
+	"time"
 )
 
 // pause returns when it is time to read a held key again, or when ctx is done.
@@ -25,6 +27,23 @@ func (b *Backend) pause(ctx context.Context, key string, seen Version, released 
 	case <-released:
 	case <-ctx.Done():
 	}
+}
+
+// A Backend that takes a key back as soon as it has released it would starve processes that poll.
+// So time is divided into turns, and at the end of each it leaves the key free for one poll.
+const pollsPerTurn = 16
+
+var errYield = errors.New("yield to other processes")
+
+// turnIsOver reports whether this Backend has just released a lease from an earlier turn.
+func (b *Backend) turnIsOver(e Entry) bool {
+	turnStart := e.Now.Truncate(pollsPerTurn * b.opts.PollInterval)
+	return e.Token < micros(turnStart) && e.Now.Sub(e.Written) < b.opts.PollInterval/2 && b.finished.Has(e.ID)
+}
+
+func (b *Backend) hasTimeToYield(ctx context.Context) bool {
+	deadline, ok := ctx.Deadline()
+	return !ok || time.Until(deadline) > 3*b.opts.PollInterval
 }
 
 // waiters lets a key pass between the goroutines of one Backend without waiting for a poll.

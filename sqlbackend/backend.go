@@ -24,8 +24,9 @@ type Options struct {
 	WithoutDDL bool
 	// PollInterval is the longest pause between a waiter's reads. The default is 300 ms.
 	PollInterval time.Duration
-	// CloseDB makes the Backend close the database when it is closed, or when New fails.
-	CloseDB bool
+	// OwnsDB gives the pool to the Backend, which then discards idle connections that may be dead.
+	// It closes the pool when it is closed, or when New fails.
+	OwnsDB bool
 	// Logger receives a warning if unused rows cannot be deleted. It may be nil.
 	Logger *slog.Logger
 }
@@ -39,13 +40,14 @@ type Backend struct {
 // New returns a Backend on db, which must connect to the primary. It creates the table if needed.
 //
 // Each statement borrows a connection from db. If the application can keep all of them busy,
-// renewals wait and locks expire. In that case, open a second, small *sql.DB for the locks.
+// renewals wait and locks expire. In that case, open a second, small *sql.DB for the locks and
+// set OwnsDB.
 func New(ctx context.Context, db *sql.DB, dialect Dialect, opts Options) (*Backend, error) {
 	if db == nil {
 		return nil, backend.Wrap(string(dialect), "open", "", errors.New("the database is nil"))
 	}
 	b, err := open(ctx, db, dialect, opts)
-	if err != nil && opts.CloseDB {
+	if err != nil && opts.OwnsDB {
 		_ = db.Close() // err says more
 	}
 	return b, err
@@ -56,7 +58,7 @@ func open(ctx context.Context, db *sql.DB, dialect Dialect, opts Options) (*Back
 	if err != nil {
 		return nil, backend.Wrap(string(dialect), "open", "", err)
 	}
-	s := &store{db: db, sql: statements, closeDB: opts.CloseDB}
+	s := &store{db: db, sql: statements, ownsDB: opts.OwnsDB}
 	server, err := s.setUp(ctx, !opts.WithoutDDL)
 	if errors.Is(err, context.DeadlineExceeded) {
 		err = backend.Unavailable(err)

@@ -20,6 +20,7 @@ const (
 	rolledBack                 // the statement had no effect and can be repeated
 	brokenConnection           // the outcome is unknown, and another connection may work
 	outage
+	readOnly // probably a former primary
 	missingTable
 	denied
 	preparedStatement // a transaction pooler has separated it from its session
@@ -34,7 +35,9 @@ var kinds = map[string]errorKind{
 	"57P05": brokenConnection,  // idle_session_timeout
 	"57P03": outage,            // cannot_connect_now
 	"53300": outage,            // too_many_connections
-	"25006": outage,            // read_only_sql_transaction
+	"55P03": outage,            // lock_not_available
+	"57014": outage,            // query_canceled
+	"25006": readOnly,          // read_only_sql_transaction
 	"42P01": missingTable,      // undefined_table
 	"42501": denied,            // insufficient_privilege
 	"26000": preparedStatement, // invalid_sql_statement_name
@@ -44,9 +47,14 @@ var kinds = map[string]errorKind{
 	"1213": rolledBack,       // ER_LOCK_DEADLOCK
 	"1053": brokenConnection, // ER_SERVER_SHUTDOWN
 	"1927": brokenConnection, // ER_CONNECTION_KILLED
+	"4031": brokenConnection, // ER_CLIENT_INTERACTION_TIMEOUT
 	"1040": outage,           // ER_CON_COUNT_ERROR
 	"1203": outage,           // ER_TOO_MANY_USER_CONNECTIONS
-	"1290": outage,           // ER_OPTION_PREVENTS_STATEMENT: read-only
+	"1205": outage,           // ER_LOCK_WAIT_TIMEOUT
+	"1226": outage,           // ER_USER_LIMIT_REACHED
+	"1792": readOnly,         // ER_CANT_EXECUTE_IN_READ_ONLY_TRANSACTION
+	"1836": readOnly,         // ER_READ_ONLY_MODE
+	"1290": readOnly,         // ER_OPTION_PREVENTS_STATEMENT
 	"1146": missingTable,     // ER_NO_SUCH_TABLE
 	"1142": denied,           // ER_TABLEACCESS_DENIED_ERROR
 }
@@ -93,7 +101,7 @@ func classify(err error) errorKind {
 // explain marks an outage, and adds the remedy to an error in the set-up.
 func (s *store) explain(err error) error {
 	switch classify(err) {
-	case brokenConnection, outage:
+	case brokenConnection, outage, readOnly:
 		return backend.Unavailable(err)
 	case missingTable, denied:
 		return fmt.Errorf("%w; have an administrator run: %s; GRANT SELECT, INSERT, UPDATE, DELETE ON %s TO <user>",

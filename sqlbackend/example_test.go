@@ -19,11 +19,10 @@ func ExampleNew() {
 	if err != nil {
 		log.Fatal(err)
 	}
-	defer db.Close()
 	db.SetMaxOpenConns(4)
 	db.SetMaxIdleConns(4)
 
-	backend, err := sqlbackend.New(ctx, db, sqlbackend.Postgres, sqlbackend.Options{})
+	backend, err := sqlbackend.New(ctx, db, sqlbackend.Postgres, sqlbackend.Options{OwnsDB: true})
 	if err != nil {
 		log.Fatal(err)
 	}

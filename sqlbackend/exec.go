@@ -13,17 +13,32 @@ import (
 // repeats the statement once for each of those.
 func (s *store) run(ctx context.Context, send func(context.Context) error) error {
 	idle := s.db.Stats().Idle
+	defer time.AfterFunc(overdue, s.dropIdle).Stop()
 	for {
-		err := finish(ctx, send)
+		err := withGrace(ctx, send)
 		switch kind := classify(err); {
 		case err == nil, ctx.Err() != nil:
 			return err
 		case kind == rolledBack:
 		case kind == brokenConnection && idle > 0:
 			idle--
+		case kind == readOnly:
+			s.dropIdle()
+			return s.explain(err)
 		default:
 			return s.explain(err)
 		}
+	}
+}
+
+// overdue is how long a statement may take before the other connections are suspected to be dead.
+const overdue = time.Second
+
+// dropIdle makes later statements use new connections, unless the pool is the application's.
+func (s *store) dropIdle() {
+	if s.ownsDB {
+		s.db.SetMaxIdleConns(0)
+		s.db.SetMaxIdleConns(max(2, s.db.Stats().MaxOpenConnections))
 	}
 }
 
@@ -31,8 +46,8 @@ func (s *store) run(ctx context.Context, send func(context.Context) error) error
 // its connection, and a wait that times out should not cost the pool a connection.
 const grace = 50 * time.Millisecond
 
-// finish calls send with a context that ends a little later than ctx.
-func finish(ctx context.Context, send func(context.Context) error) error {
+// withGrace calls send with a context that ends a little later than ctx.
+func withGrace(ctx context.Context, send func(context.Context) error) error {
 	if err := ctx.Err(); err != nil {
 		return err
 	}

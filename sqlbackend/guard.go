@@ -26,7 +26,8 @@ const (
 // writes, with the token of a lock from any backend. If a higher token is recorded for the key, Guard
 // returns [locker.ErrStaleToken]. After any error the caller must roll back.
 //
-// Other guarded transactions on the key wait until this one ends, but renewals do not.
+// Other guarded transactions on the key wait until this one ends, but renewals do not. Limit idle
+// transactions on the server, so that a frozen writer cannot block its successors.
 // Guard needs [PostgresGuardTable] or [MySQLGuardTable].
 func Guard(ctx context.Context, tx *sql.Tx, dialect Dialect, key string, token uint64) error {
 	return backend.Wrap(string(dialect), "guard", key, guard(ctx, tx, dialect, key, token))

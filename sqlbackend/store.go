@@ -16,9 +16,9 @@ const (
 
 // store implements casbackend's interfaces. Every statement is its own transaction.
 type store struct {
-	db      *sql.DB
-	sql     statements
-	closeDB bool
+	db     *sql.DB
+	sql    statements
+	ownsDB bool
 }
 
 var (
@@ -77,7 +77,7 @@ func (s *store) Delete(ctx context.Context, entries []casbackend.Entry, floor ui
 }
 
 func (s *store) Close() error {
-	if s.closeDB {
+	if s.ownsDB {
 		return s.db.Close()
 	}
 	return nil

@@ -42,9 +42,14 @@ func TestMySQLURLs(t *testing.T) {
 	servertest.Long(t)
 	t.Parallel()
 	server := servertest.MariaDB(t, servertest.MariaDBOptions{TLS: true, Args: []string{"--require-secure-transport"}})
+	stranger := servertest.MariaDB(t, servertest.MariaDBOptions{TLS: true})
+	ca := func(s *servertest.Server) string { return "ca=" + filepath.Join(filepath.Dir(s.Socket), "cert.pem") }
 	acquire(t, open(t, "mariadb://root@/test?socket="+server.Socket, locker.Config{}), "k")
 	for _, tt := range []struct{ query, want string }{
-		{"ca=" + filepath.Join(filepath.Dir(server.Socket), "cert.pem"), "is held"},
+		{ca(server), "is held"},
+		{ca(server) + "&server_name=other", "certificate"},
+		{ca(server) + "&server_name=other&ssl-mode=VERIFY_CA", "is held"},
+		{ca(stranger) + "&ssl-mode=VERIFY_CA", "certificate"},
 		{"ssl-mode=REQUIRED", "is held"},
 		{"tls=preferred&parseTime=true&charset=gbk&loc=Local&timeout=5s", "is held"},
 		{"tls=true", "certificate"},

@@ -5,6 +5,7 @@ package casstore
 import (
 	"context"
 	"database/sql"
+	"errors"
 	"testing"
 
 	"github.com/go-sql-driver/mysql"
@@ -33,7 +34,7 @@ func TestConformance(t *testing.T) {
 			db.SetMaxOpenConns(4)
 			db.SetMaxIdleConns(4)
 			if err := db.PingContext(ctx); err != nil {
-				return nil, err
+				return nil, errors.Join(err, db.Close())
 			}
 			return casbackend.New(ctx, Store{db}, casbackend.Options{Name: "casstore"})
 		},

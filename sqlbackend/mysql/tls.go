@@ -1,6 +1,8 @@
 package mysql
 
 import (
+	"crypto/tls"
+	"crypto/x509"
 	"errors"
 	"strings"
 
@@ -11,20 +13,21 @@ import (
 
 // sslModes maps the mysql client's ssl-mode to the driver's tls parameter.
 var sslModes = map[string]string{
-	"DISABLED": "false", "PREFERRED": "preferred", "REQUIRED": "skip-verify", "VERIFY_IDENTITY": "true",
+	"DISABLED": "false", "PREFERRED": "preferred", "REQUIRED": "skip-verify",
+	"VERIFY_CA": "true", "VERIFY_IDENTITY": "true",
 }
 
 // tlsParams holds the TLS parameters that the driver lacks.
 type tlsParams struct {
 	files urlparam.TLS
-	mode  string // a value of sslModes
+	mode  string // a key of sslModes
 }
 
 func (p *tlsParams) addTo(params urlparam.Set) {
 	p.files.AddTo(params)
 	params["ssl-mode"] = func(value string) error {
-		if p.mode = sslModes[strings.ToUpper(value)]; p.mode == "" {
-			return errors.New("must be DISABLED, PREFERRED, REQUIRED or VERIFY_IDENTITY")
+		if p.mode = strings.ToUpper(value); sslModes[p.mode] == "" {
+			return errors.New("must be DISABLED, PREFERRED, REQUIRED, VERIFY_CA or VERIFY_IDENTITY")
 		}
 		return nil
 	}
@@ -35,12 +38,31 @@ func (p *tlsParams) apply(config *driver.Config) (err error) {
 		if config.TLSConfig != "" {
 			return errors.New("URL parameters tls and ssl-mode cannot be combined")
 		}
-		config.TLSConfig = p.mode
+		config.TLSConfig = sslModes[p.mode]
 	}
 	config.TLS = nil // the driver derives it again, now for the right host
 	if p.files != (urlparam.TLS{}) {
 		config.AllowFallbackToPlaintext = false
 		config.TLS, err = p.files.Config()
 	}
+	if err == nil && p.mode == "VERIFY_CA" {
+		if p.files.CA == "" {
+			return errors.New("ssl-mode=VERIFY_CA needs the URL parameter ca")
+		}
+		ignoreHostName(config.TLS)
+	}
 	return err
+}
+
+// ignoreHostName verifies only the chain, because the certificates that MySQL generates name no host.
+func ignoreHostName(config *tls.Config) {
+	config.InsecureSkipVerify = true
+	config.VerifyConnection = func(state tls.ConnectionState) error {
+		opts := x509.VerifyOptions{Roots: config.RootCAs, Intermediates: x509.NewCertPool()}
+		for _, cert := range state.PeerCertificates[1:] {
+			opts.Intermediates.AddCert(cert)
+		}
+		_, err := state.PeerCertificates[0].Verify(opts)
+		return err
+	}
 }

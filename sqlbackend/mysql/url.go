@@ -46,7 +46,6 @@ func open(ctx context.Context, cfg locker.Config) (locker.Locker, error) {
 	config.DialFunc = cfg.Dial
 	config.Logger = &driver.NopLogger{}
 	config.InterpolateParams = true // one round trip per statement
-	config.RejectReadOnly = true    // reconnect after a failover
 	config.Params = map[string]string{"autocommit": "1"}
 	connector, err := driver.NewConnector(config)
 	if err != nil {

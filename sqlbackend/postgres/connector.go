@@ -1,15 +1,19 @@
 package postgres
 
 import (
+	"cmp"
 	"context"
 	"database/sql/driver"
 	"errors"
 	"net"
 	"sync/atomic"
+	"time"
 
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgconn"
 	"github.com/jackc/pgx/v5/stdlib"
+
+	"github.com/locker/locker/internal/backend"
 )
 
 // connector makes connections that send a statement in one round trip and keep no session state.
@@ -34,6 +38,7 @@ func newConnector(config pgx.ConnConfig) *connector {
 	c := &connector{netDial: config.DialFunc}
 	c.lifetime, c.cancel = context.WithCancel(context.Background())
 	config.DialFunc = c.dial
+	config.ConnectTimeout = cmp.Or(config.ConnectTimeout, 5*time.Second) // per host
 	if config.DefaultQueryExecMode != pgx.QueryExecModeSimpleProtocol {
 		config.DefaultQueryExecMode = pgx.QueryExecModeExec
 	}
@@ -43,7 +48,11 @@ func newConnector(config pgx.ConnConfig) *connector {
 }
 
 func (c *connector) Connect(ctx context.Context) (driver.Conn, error) {
-	return c.Connector.Connect(context.WithValue(ctx, connecting{}, true))
+	conn, err := c.Connector.Connect(context.WithValue(ctx, connecting{}, true))
+	if errors.Is(err, pgconn.ErrReadOnlyConnection) {
+		err = backend.Unavailable(err) // no host is the primary yet
+	}
+	return conn, err
 }
 
 // probe detects a pooler on the first connection. A pooler announces a process ID of its own.

@@ -22,7 +22,7 @@ type Settings struct {
 
 // New returns the default settings, and the parameters that change them.
 func New(logger *slog.Logger) (*Settings, urlparam.Set) {
-	s := &Settings{opts: sqlbackend.Options{CloseDB: true, Logger: logger}, ddl: true, maxConns: 8}
+	s := &Settings{opts: sqlbackend.Options{OwnsDB: true, Logger: logger}, ddl: true, maxConns: 8}
 	return s, urlparam.Set{
 		"table":     urlparam.String(&s.opts.Table),
 		"poll":      urlparam.Duration(&s.opts.PollInterval),
@@ -36,7 +36,8 @@ func (s *Settings) Open(ctx context.Context, connector driver.Connector, dialect
 	db := sql.OpenDB(connector)
 	db.SetMaxOpenConns(s.maxConns)
 	db.SetMaxIdleConns(s.maxConns)
-	db.SetConnMaxIdleTime(time.Minute) // before a firewall drops the connection silently
+	db.SetConnMaxIdleTime(time.Minute)      // before a firewall drops the connection silently
+	db.SetConnMaxLifetime(10 * time.Minute) // follows a change of DNS
 	s.opts.WithoutDDL = !s.ddl
 	b, err := sqlbackend.New(ctx, db, dialect, s.opts)
 	if err != nil {

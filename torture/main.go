@@ -1,3 +1,5 @@
+//go:build unix
+
 // Command torture stress-tests a backend. Several worker processes compete for a few locks while a
 // fault injector, the nemesis, pauses and kills workers, pauses, crashes and restarts servers, and
 // partitions, stalls, delays and resets connections. It runs only on Linux, and checks that:

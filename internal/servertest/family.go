@@ -24,11 +24,11 @@ func (p *process) signalChildren(signal syscall.Signal) error {
 		late := 0
 		for pid, state := range states {
 			stopped := strings.HasPrefix(state, "T")
-			if dead := strings.HasPrefix(state, "Z"); dead || signal == syscall.SIGSTOP && stopped || signal == syscall.SIGCONT && !stopped {
+			if dead := strings.HasPrefix(state, "Z"); dead || signal == sigStop && stopped || signal == sigCont && !stopped {
 				continue
 			}
 			late++
-			if err := syscall.Kill(pid, signal); err != nil && !errors.Is(err, syscall.ESRCH) {
+			if err := signalPID(pid, signal); err != nil && !errors.Is(err, syscall.ESRCH) {
 				return fmt.Errorf("signal its process %d: %w", pid, err)
 			}
 		}

@@ -28,9 +28,9 @@ type guard struct {
 	folder  string
 	killer  *exec.Cmd
 	remover *exec.Cmd
-	alive   *os.File            // held by this program alone
-	inUse   *os.File            // held by this program and by every server
-	account *syscall.Credential // under which servers run; nil: this program's
+	alive   *os.File    // held by this program alone
+	inUse   *os.File    // held by this program and by every server
+	account *credential // under which servers run; nil: this program's
 }
 
 // When a program dies while its server is paused, the kernel sends SIGHUP to the whole group (it has become an orphan
@@ -64,14 +64,16 @@ rm -rf -- "$1"`
 // others write to it too, for seconds on a virtual machine, and locks end meanwhile.
 func quickFolder() string {
 	const memory, enough = "/dev/shm", 4 << 30
-	var room syscall.Statfs_t
-	if _, chosen := os.LookupEnv("TMPDIR"); chosen || syscall.Statfs(memory, &room) != nil || room.Bavail*uint64(room.Bsize) < enough {
+	if _, chosen := os.LookupEnv("TMPDIR"); chosen || freeBytes(memory) < enough {
 		return os.TempDir()
 	}
 	return memory
 }
 
 func newGuard(name string) (*guard, error) {
+	if err := checkPlatform(); err != nil {
+		return nil, err
+	}
 	// The remover waits before there is a folder, so that no moment is left in which a folder has no remover.
 	g := &guard{folder: filepath.Join(quickFolder(), "locker-"+name+"-"+strings.ToLower(rand.Text()[:10]))}
 	var err error
@@ -97,7 +99,7 @@ func startShell(script, folder string) (*exec.Cmd, *os.File, error) {
 	defer r.Close()
 	cmd := exec.CommandContext(context.Background(), "sh", "-c", script, "sh", folder)
 	cmd.Stdin = r
-	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
+	cmd.SysProcAttr = inGroup(0, nil)
 	if err := cmd.Start(); err != nil {
 		return nil, nil, errors.Join(err, w.Close())
 	}
@@ -114,7 +116,7 @@ func (g *guard) start(command []string) (*process, error) {
 	cmd := exec.CommandContext(context.Background(), command[0], command[1:]...)
 	cmd.Dir, cmd.Stdout, cmd.Stderr = g.folder, log, log
 	cmd.ExtraFiles = []*os.File{g.inUse}
-	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true, Pgid: g.killer.Process.Pid, Credential: g.account}
+	cmd.SysProcAttr = inGroup(g.killer.Process.Pid, g.account)
 	if err := cmd.Start(); err != nil {
 		return nil, err
 	}
@@ -202,26 +204,17 @@ func (p *process) pause() error {
 	if p.stands {
 		return nil // the kernel tells of each stop once
 	}
-	if err := p.cmd.Process.Signal(syscall.SIGSTOP); err != nil {
+	if err := p.cmd.Process.Signal(sigStop); err != nil {
 		return err
 	}
-	for {
-		var status syscall.WaitStatus
-		_, err := syscall.Wait4(p.cmd.Process.Pid, &status, syscall.WUNTRACED, nil)
-		switch {
-		case errors.Is(err, syscall.EINTR):
-		case err != nil:
-			return err
-		case status.Stopped():
-			p.stands = true
-			return p.signalChildren(syscall.SIGSTOP)
-		default:
-			return errors.New("it ended instead")
-		}
+	if err := awaitStop(p.cmd.Process.Pid); err != nil {
+		return err
 	}
+	p.stands = true
+	return p.signalChildren(sigStop)
 }
 
 func (p *process) resume() error {
 	p.stands = false
-	return errors.Join(p.signalChildren(syscall.SIGCONT), p.cmd.Process.Signal(syscall.SIGCONT))
+	return errors.Join(p.signalChildren(sigCont), p.cmd.Process.Signal(sigCont))
 }

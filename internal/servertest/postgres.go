@@ -81,7 +81,7 @@ func StartPostgres(ctx context.Context, opts PostgresOptions) (*Server, error) {
 }
 
 // giveCertificate puts a new one where the server looks for it.
-func giveCertificate(data string, account *syscall.Credential) error {
+func giveCertificate(data string, account *credential) error {
 	c, err := newCertificate()
 	if err != nil {
 		return err
@@ -136,9 +136,9 @@ var template = sync.OnceValues(func() (*guard, error) {
 	return g, nil
 })
 
-func runAs(ctx context.Context, account *syscall.Credential, folder, program string, args ...string) ([]byte, error) {
+func runAs(ctx context.Context, account *credential, folder, program string, args ...string) ([]byte, error) {
 	cmd := exec.CommandContext(ctx, program, args...)
-	cmd.SysProcAttr = &syscall.SysProcAttr{Credential: account}
+	cmd.SysProcAttr = asAccount(account)
 	cmd.Dir = folder
 	return cmd.CombinedOutput()
 }
@@ -222,7 +222,7 @@ func lookPostgres(program string) (string, error) {
 }
 
 // unprivileged is the account for PostgreSQL and PgBouncer, which refuse to be run by root; nil if this program is not.
-func unprivileged() (*syscall.Credential, error) {
+func unprivileged() (*credential, error) {
 	if os.Geteuid() != 0 {
 		return nil, nil //nolint:nilnil // as documented
 	}
@@ -235,7 +235,7 @@ func unprivileged() (*syscall.Credential, error) {
 	if err = errors.Join(err, gidErr); err != nil {
 		return nil, fmt.Errorf("servertest: the account postgres: %w", err)
 	}
-	return &syscall.Credential{Uid: uint32(uid), Gid: uint32(gid)}, nil
+	return &credential{Uid: uint32(uid), Gid: uint32(gid)}, nil
 }
 
 // readyAtSocket answers nil once somebody serves clients at the only socket in a server's folder.

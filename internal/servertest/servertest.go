@@ -64,9 +64,9 @@ type kind struct {
 	// ready answers nil once this very server, and not another that took the port, serves clients.
 	ready func(ctx context.Context, folder string) error
 
-	account *syscall.Credential // under which it runs; nil: this program's
-	family  bool                // it has processes of its own
-	polite  syscall.Signal      // asks it to end; 0: SIGTERM
+	account *credential    // under which it runs; nil: this program's
+	family  bool           // it has processes of its own
+	polite  syscall.Signal // asks it to end; 0: SIGTERM
 }
 
 // start starts a private server on a port of its own and waits until it serves.

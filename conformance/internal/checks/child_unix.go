@@ -13,7 +13,7 @@ func (c *child) stop() {
 		switch {
 		case err == unix.EINTR:
 			continue
-		case err != nil || !status.Stopped():
+		case err != nil || status.Exited() || status.Signaled(): // on macOS, Stopped misses SIGSTOP
 			c.t.Fatalf(Hygiene, "child process: it did not stop: %v, status %#x", err, status)
 		}
 		return

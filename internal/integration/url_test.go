@@ -15,6 +15,8 @@ import (
 	_ "github.com/locker/locker/filebackend"
 	"github.com/locker/locker/internal/lockurl"
 	"github.com/locker/locker/internal/servertest"
+	_ "github.com/locker/locker/sqlbackend/mysql"
+	_ "github.com/locker/locker/sqlbackend/postgres"
 )
 
 // variant is another spelling of a URL. ADDR, PORT, SOCKET and SOCKETDIR stand for the server's.
@@ -112,7 +114,7 @@ func postgresVariants(scheme string) []variant {
 	clean := scheme + "://postgres@ADDR/postgres"
 	return []variant{
 		{clean + "?pool_max_conns=5&schema=public&pgbouncer=true&keepalives=1", sameLock},
-		{clean + "?search_path=public&options=-c%20work_mem%3D8MB&statement_timeout=9000&TimeZone=UTC", sameLock},
+		{clean + "?search_path=information_schema&options=-c%20work_mem%3D8MB&statement_timeout=9000&TimeZone=UTC", sameLock},
 		{scheme + "://ADDR/postgres?user=postgres&password=s3cret", sameLock},
 		{clean + "?prefx=a", `"prefx"`},
 		{clean + "?connect_timeout=5s", "connect_timeout"},
@@ -127,15 +129,34 @@ func TestURLsOfPostgres(t *testing.T) {
 	servertest.Long(t)
 	server := servertest.Postgres(t, servertest.PostgresOptions{Private: true})
 	const dsn = "host=127.0.0.1 port=PORT user=postgres dbname=postgres"
-	checkVariants(t, server, "postgres://postgres@ADDR/postgres", append(postgresVariants("postgres"), []variant{
-		{"postgresql+psycopg://postgres@ADDR/postgres", sameLock},
-		{dsn + " password='s3cret #1' options='-c work_mem=8MB' # prod", sameLock},
-		{dsn + " gssencmode=disable", sameLock},
-		{dsn + " gssencmode=require", "gssencmode must be"},
-		{dsn + " host=SOCKETDIR", sameLock},
-		{dsn + " password=s3cret prefx=a", `"prefx"`},
-		{dsn + " dbname=missing", `"missing" does not exist`},
-	}...))
+	t.Run("advisory", func(t *testing.T) {
+		checkVariants(t, server, "postgres://postgres@ADDR/postgres", append(postgresVariants("postgres"), []variant{
+			{"postgresql+psycopg://postgres@ADDR/postgres", sameLock},
+			{dsn + " password='s3cret #1' options='-c work_mem=8MB' # prod", sameLock},
+			{dsn + " gssencmode=disable", sameLock},
+			{dsn + " gssencmode=require", "gssencmode must be"},
+			{dsn + " host=SOCKETDIR", sameLock},
+			{dsn + " password=s3cret prefx=a", `"prefx"`},
+			{dsn + " dbname=missing", `"missing" does not exist`},
+		}...))
+	})
+	t.Run("table", func(t *testing.T) {
+		checkVariants(t, server, "postgres+table://postgres@ADDR/postgres", postgresVariants("postgresql+table"))
+	})
+}
+
+func TestURLsOfMySQL(t *testing.T) {
+	servertest.Long(t)
+	checkVariants(t, servertest.MariaDB(t, servertest.MariaDBOptions{}), "mysql://root@ADDR/test", []variant{
+		{"mysql+pymysql://root@ADDR/test?charset=utf8mb4", sameLock},
+		{"mysql2://root@ADDR/test?pool=5&encoding=utf8mb4&reconnect=true", sameLock},
+		{"mariadb+mariadbconnector://root@/test?socket=SOCKET", sameLock},
+		{"mysql://root@ADDR/test?tabel=a", `"tabel"`},
+		{"mysql://nobody:s3cret@ADDR/test", "denied"},
+		{"mysql:ADDR/test", "missing //"},
+		{"root:s3cret@tcp(ADDR)/test", "mysql://"},
+		{"mysql://root:s3cret@tcp(ADDR)/test", "in place of tcp("},
+	})
 }
 
 // The parser keeps its own list of this module's schemes. This test finds one that it lacks.

@@ -40,7 +40,7 @@ func checkURL(u *url.URL) error {
 	case u.RawQuery != "" || u.ForceQuery:
 		return errors.New("unexpected ? in the URL; write it as %3F in a path")
 	case u.Fragment != "":
-		return errors.New("unexpected # in the URL; remove the comment, or write it as %23 in a path")
+		return errors.New("unexpected # in the URL; write it as %23 in a path")
 	case strings.HasPrefix(u.Host+u.Opaque, "~"):
 		return errors.New("~ is not expanded in a URL; give the full path, " + example)
 	case !local || u.User != nil:

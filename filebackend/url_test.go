@@ -16,7 +16,10 @@ func TestURLSpellingsShareLocks(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
 	acquire(t, open(t, filepath.Join(dir, "a b")), request("job"))
-	for _, format := range []string{"file://%s", "file://%s/", "file:%s", "FILE://%s", "file://localhost%s"} {
+	for _, format := range []string{
+		"file://%s", "file://%s/", "file:%s", "FILE://%s", "file://localhost%s",
+		" file://%s ", "file://%s\r\n", "file://%s # prod",
+	} {
 		rawURL := fmt.Sprintf(format, dir+"/a%20b")
 		l, err := locker.OpenLocker(t.Context(), rawURL, locker.Config{})
 		if err != nil {
@@ -37,7 +40,6 @@ func TestURLErrors(t *testing.T) {
 		{base + "?password=hunter2", "unsupported URL parameter"},
 		{base + "?", "%3F"},
 		{base + "#part", "%23"},
-		{base + " # prod", "#"},
 		{base + "," + base, "one URL"},
 		{"file://tmp/locks", "three slashes"},
 		{"file://localhost", "three slashes"},

@@ -11,6 +11,8 @@ RELEASE := 2eec176
 
 # What a test may not skip (see internal/servertest).
 export LOCKER_TEST_REQUIRE ?= redis,etcd,postgres,mariadb
+# By default, every test process sleeps for a second before it exits.
+export GORACE ?= atexit_sleep_ms=0
 
 help: ## show this list
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "make %-17s%s\n", $$1, $$2 }' $(MAKEFILE_LIST)
@@ -40,6 +42,8 @@ test-all: test-long torture test-containers ## run every test: topologies, compa
 
 test-long: setup ## run the quick and the long tests, without torture and containers
 	CI=true LOCKER_TEST_LONG=1 go test -race -shuffle=on -p 1 -parallel 4 -timeout 20m ./...
+	CI=true LOCKER_TEST_LONG=1 go test -short -race -parallel 4 -tags locker_portable ./filebackend
+	CI=true LOCKER_TEST_LONG=1 go test -race -tags locker_portable -run TestMixedVersions/file ./internal/compat
 	go -C lockerotel test -race ./...
 	CI=true go -C bench test -short ./...
 
@@ -47,9 +51,11 @@ check: bin/golangci-lint ## vet and lint every module, and check formatting and 
 	bin/golangci-lint fmt --diff
 	bin/golangci-lint run ./...
 	set -e; for module in . $(NESTED); do go -C $$module vet ./...; go -C $$module mod tidy -diff; done
+	GOOS=darwin GOARCH=arm64 go vet ./...
+	GOOS=windows GOARCH=amd64 go vet ./...
 	set -e; for module in $(NESTED); do (cd $$module && $(CURDIR)/bin/golangci-lint run --new-from-rev $(RELEASE) ./...); done
 
-images: mmdebstrap ## make images of servers where none can be pulled (Debian, Ubuntu): all, or IMAGES="redis:7.0 …"
+images: mmdebstrap ## build server images instead of pulling them (Debian, Ubuntu): all, or IMAGES="redis:7.0 …"
 	go -C containers run . images $(IMAGES)
 
 mmdebstrap:
@@ -60,12 +66,12 @@ mmdebstrap:
 	$$sudo apt-get update -q; \
 	$$sudo apt-get install -q -y --no-install-recommends mmdebstrap uidmap debian-archive-keyring gpg
 
-test-containers: ## run the tests in containers, on the images that LOCKER_TEST_{REDIS,ETCD,POSTGRES}_IMAGE name, or usual ones
+test-containers: ## run the tests in containers, on the images that LOCKER_TEST_{REDIS,ETCD,POSTGRES}_IMAGE name, or the defaults
 	@docker version --format 'Docker {{.Server.Version}}'
 	go -C containers run . images usual || $(MAKE) images IMAGES=usual
 	CI=true LOCKER_TEST_REQUIRE=containers go -C containers test $(if $(SHORT),-short -race -shuffle=on) -count=1 -timeout 30m .
 
-test-matrix: mmdebstrap ## run them on every version that can be had, and write docs/tested-versions.md; or on VERSIONS="redis:8 …"
+test-matrix: mmdebstrap ## run them on every available version, and write docs/tested-versions.md; or on VERSIONS="redis:8 …"
 	go -C containers run . matrix $(VERSIONS)
 
 bench: setup ## compare with other libraries, on private servers, in one run
@@ -74,10 +80,10 @@ bench: setup ## compare with other libraries, on private servers, in one run
 torture: setup ## torture every backend for TIME=20s, all at the same time, or the locks at URL=…
 	go run ./torture $(if $(URL),-url '$(URL)') $(if $(TIME),-time $(TIME)) $(if $(SEED),-seed $(SEED))
 
-model: ## play the rules of Redlock on 20,000 seeds
+model: ## run the Redlock model with 20,000 seeds
 	LOCKER_TEST_LONG=1 go test ./redisbackend/internal/redlock -count=1 -v -run '^TestRedlockModel' -model 20000
 
-update: ## write the golden files (testdata/, docs/command.md) anew; review the diff
+update: ## regenerate testdata/ and docs/command.md; review the diff
 	go test . -count=1 -run '^(TestAPI|TestModules)$$' -update
 	go test ./cmd/locker -count=1 -run '^TestDocument$$' -update
 

@@ -1,5 +1,4 @@
 package sqlbackend
-
 // Store exposes the table to tests.
 type Store = store
 

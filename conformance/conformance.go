@@ -56,6 +56,9 @@ func Check(ctx context.Context, h Harness, report func(Result)) error {
 	return checks.Check(ctx, h.internal(), func(r checks.Result) { report(newResult(r)) })
 }
 
+// Count returns the number of results that [Check] reports in a complete run, including skips.
+func Count() int { return checks.Count() }
+
 // Serve is the main function of the process that Harness.Process starts. It opens a Locker with
 // open, normally Harness.Open, and executes the suite's commands from standard input until that
 // ends. It replies on standard output.

@@ -39,6 +39,7 @@ func ExampleCheck() {
 	var summary conformance.Summary
 	err := conformance.Check(context.Background(), harness(), func(r conformance.Result) {
 		summary = append(summary, r)
+		fmt.Printf("%d of %d: %v\n", len(summary), conformance.Count(), r.Outcome)
 	})
 	if err != nil {
 		fmt.Println(err)

@@ -29,3 +29,6 @@ func allChecks() []check {
 		hygieneChecks,
 	)
 }
+
+// Count returns the number of checks.
+func Count() int { return len(allChecks()) }

@@ -175,7 +175,8 @@ func (g *Group) propose() script.Time {
 // checkTTL refuses a lease that could outlast the quarantine of a server that has lost it.
 func (g *Group) checkTTL(ttl time.Duration) error {
 	if least := ttl + ttl/10; least > g.Quarantine {
-		return fmt.Errorf("a TTL of %v needs quarantine=%v or more, on every client of these servers", ttl, least)
+		return fmt.Errorf("%w: a TTL of %v needs quarantine=%v or more, on every client of these servers",
+			errors.ErrUnsupported, ttl, least)
 	}
 	return nil
 }

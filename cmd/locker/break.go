@@ -32,6 +32,9 @@ func breakCommand() *cli.Command {
 			if cmd.NArg() != 1 || cmd.Args().First() == "" {
 				return usagef("expected one key")
 			}
+			if err := checkSwitch("yes", cmd.Root().Args().Tail()); err != nil {
+				return err
+			}
 			l, err := openToInspect(ctx, cmd)
 			if err != nil {
 				return err

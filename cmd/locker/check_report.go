@@ -89,8 +89,8 @@ func (r *report) showProgress() (stop func()) {
 	return background(func(ctx context.Context) {
 		for sleep(ctx, 200*time.Millisecond) {
 			r.mu.Lock()
-			r.setStatus(faint.paint(os.Stderr, fmt.Sprintf("%d checks done, %.0f s",
-				len(r.results), time.Since(r.began).Seconds())))
+			r.setStatus(faint.paint(os.Stderr, fmt.Sprintf("%d of %d checks done, %.0f s",
+				len(r.results), conformance.Count(), time.Since(r.began).Seconds())))
 			r.mu.Unlock()
 		}
 		r.setStatus("")
@@ -132,8 +132,8 @@ func (r *report) add(result conformance.Result) {
 		conformance.Failed:  red.paint(r.out, "FAILED "),
 		conformance.Skipped: faint.paint(r.out, "skipped"),
 	}[result.Outcome]
-	fmt.Fprintf(r.out, "%s  %3d  %6.2f s  %s\n",
-		mark, len(r.results), result.Took.Seconds(), result.Row)
+	fmt.Fprintf(r.out, "%s  %3d/%d  %6.2f s  %s\n",
+		mark, len(r.results), conformance.Count(), result.Took.Seconds(), result.Row)
 	if result.Outcome == conformance.Failed || result.Retries > 0 {
 		seen := strings.ReplaceAll(strings.TrimSpace(result.Seen), "\n", "\n            ")
 		fmt.Fprintf(r.out, "    clause: %s\n    seen:   %s\n", result.Clause, seen)

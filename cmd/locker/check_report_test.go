@@ -50,7 +50,7 @@ func TestCheckReport(t *testing.T) {
 		},
 		"skip for the server": {
 			result: conformance.Result{Row: "crash", Outcome: conformance.Skipped, Needs: "Server.Crash"},
-			want:   []string{"skipped    1", "crash (needs control of the server)"},
+			want:   []string{"skipped    1/", "crash (needs control of the server)"},
 		},
 		"skip for the backend": {
 			result: conformance.Result{Row: "wake", Outcome: conformance.Skipped, Seen: "Capabilities.Notifies is false"},

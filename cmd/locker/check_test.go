@@ -4,6 +4,7 @@ package main
 
 import (
 	"encoding/json"
+	"fmt"
 	"path/filepath"
 	"regexp"
 	"strings"
@@ -13,6 +14,7 @@ import (
 
 	"github.com/redis/go-redis/v9"
 
+	"github.com/locker/locker/conformance"
 	"github.com/locker/locker/internal/servertest"
 )
 
@@ -148,6 +150,7 @@ func checkMemory(t *testing.T) {
 	}
 	s.ends(0, ` 0 failed, `)
 	s.ends(0, "No safety violation found.")
+	s.ends(0, fmt.Sprintf(" %d/%[1]d ", conformance.Count()))
 }
 
 func TestBench(t *testing.T) {

@@ -70,7 +70,7 @@ func TestHelp(t *testing.T) {
 		"Exit codes:":        {"help", "--help", "-help", "-h"},
 		"--min-hold":         {"help run", "--help run", "run --help", "run -h", "run -help -- job"},
 		"locker show report": {"show key --help"},
-		"linux/":             {"version", "--version", "-version"},
+		"linux/":             {"version", "--version", "-version", "--version run"},
 	} {
 		for _, line := range lines {
 			run(t, "/unused", strings.Fields(line)...).ends(0, want)

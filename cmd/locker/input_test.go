@@ -84,6 +84,9 @@ func TestBadInput(t *testing.T) {
 		{"run --extra-key b -- true", 64, "requires --key"},
 		{"run --key a --extra-key= -- true", 64, "--extra-key is empty"},
 		{"check file: file:", 64, "one URL"},
+		{"break --yes= k", 64, "true or false"},
+		{"run --no-wait= -- true", 64, "true or false"},
+		{"run --url etcd://127.0.0.1:1 -- true", 69, "refused"},
 		{"show a b", 64, "one key"},
 		{"break", 64, "one key"},
 		{"break free", 1, "free is free"},
@@ -228,6 +231,7 @@ func TestArgumentsStayPrivate(t *testing.T) {
 
 // No error about a URL prints its password.
 func TestSecrets(t *testing.T) {
+	servertest.Long(t)
 	t.Parallel()
 	locks := lockFolder(t)
 	for _, url := range []string{

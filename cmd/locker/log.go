@@ -36,7 +36,11 @@ func (h warningHandler) Handle(_ context.Context, record slog.Record) error {
 	}
 	var details []string
 	for _, attr := range slices.Concat(h.attrs, slices.Collect(record.Attrs)) {
-		if attr.Key != "backend" { // there is only one
+		switch attr.Key {
+		case "component": // etcd's client logs every retry
+			return nil
+		case "backend": // there is only one
+		default:
 			details = append(details, attr.String())
 		}
 	}

@@ -3,6 +3,7 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"os"
@@ -73,15 +74,20 @@ func rootCommand() *cli.Command {
 	}
 	for _, c := range root.Commands {
 		c.OnUsageError = flagError
-		c.Before = func(ctx context.Context, _ *cli.Command) (context.Context, error) {
-			commandName = c.FullName()
-			return ctx, nil
-		}
+		c.Before = beforeCommand
 		c.CommandNotFound = func(ctx context.Context, _ *cli.Command, _ string) { // "show KEY --help"
 			_ = cli.ShowCommandHelp(ctx, root, c.Name)
 		}
 	}
 	return root
+}
+
+func beforeCommand(ctx context.Context, cmd *cli.Command) (context.Context, error) {
+	commandName = cmd.FullName()
+	if cmd.Root().Bool("version") {
+		return ctx, cmp.Or[error](printVersion(ctx, cmd), exitError(exitOK))
+	}
+	return ctx, nil
 }
 
 func withoutCommand(ctx context.Context, root *cli.Command) error {

@@ -1,6 +1,7 @@
 package main
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"io/fs"
@@ -52,7 +53,7 @@ func (c commandLine) lookup(word string) (isFlag, takesValue bool) {
 }
 
 func (c commandLine) check() error {
-	if err := c.checkValues(); err != nil {
+	if err := cmp.Or(c.checkValues(), checkSwitch("no-wait", c.flags)); err != nil {
 		return err
 	}
 	afterFlag, _ := c.lookup(c.lastFlag())

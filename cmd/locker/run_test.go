@@ -158,6 +158,7 @@ func freeze(t *testing.T, locks string) (thaw func()) {
 
 // SIGTERM comes one grace period before the deadline, and SIGKILL at the deadline.
 func TestRenewalsFail(t *testing.T) {
+	servertest.Long(t)
 	t.Parallel()
 	const ttl, grace = 3 * time.Second, time.Second
 	for _, c := range []struct {

@@ -141,6 +141,7 @@ func testUnreachable(b backend) {
 func TestNewRedlock(t *testing.T) {
 	t.Parallel()
 	url := servertest.RedisServers(t, 3).URL
+	run(t, "/unused", "run", "--url", url, "--ttl", "65s", "true").ends(64, "quarantine=")
 	x := atTerminal(t, "/unused", program, "run", "--url", url, "true")
 	x.expect("quarantined")
 }

@@ -9,6 +9,7 @@ import (
 	"os"
 	"path/filepath"
 	"strings"
+	"syscall"
 	"time"
 
 	"github.com/locker/locker"
@@ -111,6 +112,16 @@ func readValue(path string) ([]byte, error) {
 
 const tokenSuffix = ".token"
 
+// absolute is like filepath.Abs, but resolves ".." as the kernel does. filepath.Abs starts from
+// $PWD, which may lead through a symbolic link.
+func absolute(path string) (string, error) {
+	if filepath.IsAbs(path) {
+		return path, nil
+	}
+	dir, err := syscall.Getwd()
+	return filepath.Join(dir, path), err
+}
+
 // open opens and locks the token file of file.
 func (g *Guard) open(ctx context.Context, file string) (*os.File, error) {
 	if !filepath.IsLocal(file) || filepath.Base(file) == "." {
@@ -121,7 +132,7 @@ func (g *Guard) open(ctx context.Context, file string) (*os.File, error) {
 		return nil, fmt.Errorf("file name %q is reserved for the guard's token files", base)
 	}
 	// On macOS, racing to create a file by a relative path can fail (https://go.dev/issue/81246).
-	path, err := filepath.Abs(filepath.Join(g.dir, filepath.Dir(file), "."+base+tokenSuffix))
+	path, err := absolute(filepath.Join(g.dir, filepath.Dir(file), "."+base+tokenSuffix))
 	if err != nil {
 		return nil, err
 	}

@@ -74,6 +74,20 @@ func TestGuard(t *testing.T) {
 }
 
 // On macOS, .report.TOKEN is the token file of report. On Linux it is an ordinary name.
+func TestGuardWithRelativePathBehindSymlink(t *testing.T) {
+	data := t.TempDir()
+	release, link := filepath.Join(data, "v1"), filepath.Join(t.TempDir(), "current")
+	err := errors.Join(os.Mkdir(release, 0o700), os.Symlink(release, link),
+		filebackend.NewGuard(data).Set(t.Context(), "report", nil, 10))
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Chdir(link)
+	if err := filebackend.NewGuard("..").Set(t.Context(), "report", nil, 5); !errors.Is(err, locker.ErrStaleToken) {
+		t.Errorf("an old token returned %v, want ErrStaleToken", err)
+	}
+}
+
 func TestGuardReservedNamesInUpperCase(t *testing.T) {
 	t.Parallel()
 	guard := filebackend.NewGuard(t.TempDir())

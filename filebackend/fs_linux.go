@@ -8,7 +8,7 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// foldsCase tells whether file names that differ only in case may name the same file.
+// foldsCase reports whether file names that differ only in case may name the same file.
 const foldsCase = false
 
 // replaceFile atomically moves temp to path. Some file systems flush a file's data when it is

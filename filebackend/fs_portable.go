@@ -7,7 +7,7 @@ import "os"
 // macOS uses this file, and the build tag locker_portable selects it on Linux for testing. The tag
 // must not affect the stored format, the boot ID or the clock: both builds can share a directory.
 
-// foldsCase tells whether file names that differ only in case may name the same file.
+// foldsCase reports whether file names that differ only in case may name the same file.
 const foldsCase = true
 
 // replaceFile atomically moves temp to path.

@@ -18,7 +18,7 @@ func TestURLSpellingsShareLocks(t *testing.T) {
 	acquire(t, open(t, filepath.Join(dir, "a b")), request("job"))
 	for _, format := range []string{
 		"file://%s", "file://%s/", "file:%s", "FILE://%s", "file://localhost%s",
-		" file://%s ", "file://%s\r\n", "file://%s # prod",
+		" file://%s ", "file://%s\r\n",
 	} {
 		rawURL := fmt.Sprintf(format, dir+"/a%20b")
 		l, err := locker.OpenLocker(t.Context(), rawURL, locker.Config{})
@@ -39,6 +39,7 @@ func TestURLErrors(t *testing.T) {
 		{base + "?sync=1", `unsupported URL parameter "sync"`},
 		{base + "?password=hunter2", "unsupported URL parameter"},
 		{base + "?", "%3F"},
+		{base + " # prod", "ends in a space"},
 		{base + "#part", "%23"},
 		{base + "," + base, "one URL"},
 		{"file://tmp/locks", "three slashes"},

@@ -52,9 +52,14 @@ func checkVariants(t *testing.T, server *servertest.Server, clean string, varian
 	if err := acquire(t, clean); err != nil {
 		t.Fatal(err)
 	}
-	for _, format := range []string{"%s ", " %s", "%s\n", "%s\r\n", `"%s"`, "'%s'", "%s # prod", "%s/"} {
+	for _, format := range []string{" %s", "%s\n", "%s\r\n", `"%s"`, "'%s'", "%s/"} {
 		variants = append(variants, variant{fmt.Sprintf(format, clean), sameLock})
 	}
+	space := sameLock
+	if strings.HasPrefix(clean, "file:") || strings.HasPrefix(clean, "etcd:") {
+		space = "ends in a space"
+	}
+	variants = append(variants, variant{clean + " ", space}, variant{clean + " # prod", space})
 	for _, v := range append(variants, variant{`"` + clean, "quote"}) {
 		t.Run(v.url, func(t *testing.T) {
 			err := acquire(t, v.url)

@@ -33,6 +33,9 @@ func dsnToURL(dsn string) (string, error) {
 		if strings.Contains(bare, "=") && (space != "" || !freeForm) {
 			return "", errDSN
 		}
+		if !freeForm && strings.Contains(inQuotes+bare, "://") {
+			return "", errors.New("a value of the keyword DSN is a URL: use that URL by itself")
+		}
 		if value := dsnEscape.ReplaceAllString(inQuotes+bare, "$1"); name == "password" {
 			u.User = url.UserPassword("", value)
 		} else {

@@ -14,6 +14,9 @@ import (
 var (
 	errMySQLDSN = errors.New("go-sql-driver DSNs are not supported: write a mysql:// URL, " +
 		"with host:3306 in place of tcp(host:3306)")
+	errParameterInPath = errors.New("the URL has a parameter in its path: start the parameters with ?")
+	errTrailingSpace   = errors.New("the URL's prefix or directory ends in a space or a comment: " +
+		"remove it in all processes at once, or write a space as %20 and # as %23")
 
 	mysqlHost    = regexp.MustCompile(`(?:^//|@)` + mysqlAddress + `[^@]*$`)
 	secondScheme = regexp.MustCompile(`(?:^//|[@,;\s])[A-Za-z][\w+]*://`)
@@ -38,15 +41,25 @@ func checkMisplaced(scheme, rest string) error {
 	case hostSetting.MatchString(location):
 		return errors.New("the URL has a parameter among its hosts: start the parameters with ?")
 	case passwordPair.MatchString(location):
-		return errors.New("the URL has a parameter in its path: start the parameters with ?")
+		return errParameterInPath
 	}
 	for param := range strings.SplitSeq(query, "&") {
 		name, value, _ := strings.Cut(param, "=")
-		if passwordPair.MatchString(value) && !strings.Contains(name, "password") {
+		if passwordPair.MatchString(value) && !strings.Contains(name, "password") && name != "prefix" {
 			return errors.New("the URL has a password inside another parameter: separate them with &")
 		}
 	}
 	return nil
+}
+
+// spaceNamesLock reports whether an untrimmed URL has a space at the end of its prefix or directory.
+// Earlier versions use that space, so neither keeping nor removing it excludes every other process.
+func (b backend) spaceNamesLock(u *url.URL) bool {
+	name := u.Query().Get("prefix")
+	if b.pkg == "etcdbackend" || b.pkg == "filebackend" {
+		name = u.Path
+	}
+	return name != trim(name)
 }
 
 func missingSlashes(scheme string) error {

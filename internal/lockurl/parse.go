@@ -32,6 +32,9 @@ func Parse(raw string, registered []string) (u *url.URL, warnings []string, err 
 		if !builtin { // only the backend knows whether the ending matters
 			return literal, []string{"the URL ends in a space or a comment, which the backend may use"}, nil
 		}
+		if b.spaceNamesLock(literal) {
+			return nil, nil, errTrailingSpace
+		}
 		warnings = append(warnings, "ignored a space or comment at the end of the URL: "+
 			"remove it, or write a space that belongs to the URL as %20")
 	}
@@ -39,6 +42,9 @@ func Parse(raw string, registered []string) (u *url.URL, warnings []string, err 
 		if err := checkMisplaced(scheme, rest); err != nil {
 			return nil, nil, err
 		}
+	}
+	if path, _, _ := strings.Cut(rest, "?"); scheme == "redis+unix" && passwordPair.MatchString(path) {
+		return nil, nil, errParameterInPath
 	}
 	if u, err = parseSyntax(scheme, rest); err != nil {
 		return nil, nil, err

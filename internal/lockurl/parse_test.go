@@ -17,8 +17,8 @@ var accepted = []struct{ raw, want, warning string }{
 	{`"etcd://h/app" # "prod"`, "etcd://h/app", ""},
 	{"'etcd://h/app '", "etcd://h/app", ""},
 	{"redis://h:1 # prod", "redis://h:1", ""},
-	{"etcd://h/app  # prod", "etcd://h/app", "%20"},
-	{"file:///my dir\u00a0", "file:///my%20dir", "%20"},
+	{"redis://h/0  # prod", "redis://h/0", "%20"},
+	{"file:/home/a@corp", "file:/home/a%40corp", ""},
 	{"file:///home/a@corp", "file:///home/a%40corp", ""},
 	{"etcd://h/app%20", "etcd://h/app%20", ""},
 	{"redis://u:a@tcp(,password=@h", "redis://u:a%40tcp%28,password=@h", ""},
@@ -66,6 +66,13 @@ func TestRoundTrip(t *testing.T) {
 }
 
 var refused = []struct{ raw, cause string }{
+	{"etcd://h/app  # prod", "ends in a space"},
+	{"file:///my dir\u00a0", "ends in a space"},
+	{"file:///disk #2/locks", "%23"},
+	{"redis://h?prefix=a ", "ends in a space"},
+	{"host=postgres://u:secret@h/db", "is a URL"},
+	{"redis+unix:///s&password=secret", "in its path"},
+	{"file:///x/redis:/u:secret@h/0", "@"},
 	{` "" `, "is empty"},
 	{`"redis://h`, "quote"},
 	{`redis://h:1"`, "quote"},

@@ -3,15 +3,19 @@ package lockurl
 import (
 	"errors"
 	"net/url"
+	"regexp"
 	"strings"
 	"unicode"
 )
 
 const escapeHint = "write / as %2F, ? as %3F, # as %23, @ as %40, % as %25 and a space as %20"
 
+// localPath matches the three forms of a file URL's path, unless it could contain user:password@.
+var localPath = regexp.MustCompile(`^(?://localhost|//)?/[^/:][^:]*$`)
+
 // parseSyntax is [url.Parse] with host lists, and with errors that do not quote the URL.
 func parseSyntax(scheme, rest string) (*url.URL, error) {
-	if scheme == "file" && strings.HasPrefix(rest, "///") {
+	if scheme == "file" && localPath.MatchString(rest) {
 		rest = strings.ReplaceAll(rest, "@", "%40") // there is no password, as in /home/user@domain
 	}
 	authority, hasAuthority := strings.CutPrefix(rest, "//")

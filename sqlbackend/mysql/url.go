@@ -68,8 +68,6 @@ func parseURL(u *url.URL, params urlparam.Set) (*driver.Config, error) {
 	config.User, config.DBName = u.User.Username(), strings.Trim(u.Path, "/")
 	config.Passwd, _ = u.User.Password()
 	switch {
-	case u.Opaque != "":
-		return nil, fmt.Errorf("missing // after %q", u.Scheme+":")
 	case len(addrs) > 1:
 		return nil, errors.New("the URL has several hosts: name only the primary")
 	case config.DBName == "":

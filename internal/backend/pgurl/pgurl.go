@@ -71,7 +71,7 @@ func checkGSSEncMode(mode string) error {
 // connString rebuilds the URL for pgx, with the given parameters.
 func connString(u *url.URL, params url.Values) (string, error) {
 	database := strings.Trim(u.Path, "/")
-	if _, tail, _ := strings.Cut(database, "&"); strings.Contains(tail, "=") {
+	if _, tail, _ := strings.Cut(u.EscapedPath(), "&"); strings.Contains(tail, "=") {
 		return "", errors.New("the database name contains a parameter: start the parameters with ?")
 	}
 	if _, err := strconv.Atoi(params.Get("connect_timeout")); err != nil && params.Has("connect_timeout") {
@@ -80,9 +80,9 @@ func connString(u *url.URL, params url.Values) (string, error) {
 	if strings.Contains(u.Host+params.Get("host"), ",") && params.Get("target_session_attrs") == "" {
 		params.Set("target_session_attrs", "read-write")
 	}
-	host := u.Host
-	if strings.HasPrefix(host, ":") {
-		host = "localhost" + host
+	host := strings.ReplaceAll(","+u.Host, ",:", ",localhost:")[1:] // a port alone means localhost
+	if host != "" && params.Get("host") == "" {
+		params.Del("host") // pgx would use the local socket
 	}
 	rebuilt := url.URL{
 		Scheme: "postgres", User: u.User, Host: host, Path: "/" + database,

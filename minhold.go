@@ -104,9 +104,10 @@ func (l *Lock) inMinHold() bool {
 }
 
 // leaveToServer cancels the scheduled release and lets the lease expire, so that Close need not wait.
-// It does nothing if closing the connection would free the lock. The caller holds l.mu.
+// It does nothing if the release is due, or if closing the connection would free the lock.
+// The caller holds l.mu.
 func (l *Lock) leaveToServer() {
-	if l.client.freesOnDisconnect() {
+	if due := !time.Now().Before(l.cleanAt); due || l.client.freesOnDisconnect() {
 		return
 	}
 	l.cleaning = true

@@ -16,6 +16,7 @@ import (
 const breakHelp = `Revokes a lock, after asking for confirmation. The next waiter gets the lock
 at once, possibly before the holder notices the loss. Make sure that the
 holder has stopped, or that the resource it writes to rejects old tokens.
+The slots of a semaphore are separate locks: KEY, KEY#slot1 and so on.
 
 Examples:
   locker break report
@@ -75,7 +76,7 @@ func breakLock(ctx context.Context, l locker.Locker, key string, confirmed bool)
 	case err != nil:
 		return err
 	}
-	_, err = fmt.Println("taken away:", lock)
+	_, err = fmt.Println("revoked:", lock)
 	return err
 }
 

@@ -134,7 +134,7 @@ func TestCheckInterrupted(t *testing.T) {
 		if strings.Contains(s.out.String(), "FAILED") {
 			t.Errorf("%q said %s", args, s.out.String())
 		}
-		run(t, locks, "show").ends(0, "nobody holds a lock")
+		run(t, locks, "show").ends(0, "no locks are held")
 	}
 }
 

@@ -116,8 +116,8 @@ func (t target) open(ctx context.Context, logger *slog.Logger) (locker.Locker, e
 }
 
 // connect opens the backend, retrying an outage for up to wait. It returns the time that is left to
-// wait for the lock. Unlike locker.WithConnectWait it never cuts an attempt short, so that a very
-// short --wait still gets a free lock.
+// wait for the lock. Unlike locker.WithConnectWait it never cuts an attempt short, so
+// connecting does not use up a short --wait.
 func (t target) connect(ctx context.Context, logger *slog.Logger, wait time.Duration) (locker.Locker, time.Duration, error) {
 	defer afterLongWait(func(context.Context) { printMessage("waiting for a connection to the server") })()
 	deadline := time.Now().Add(wait)

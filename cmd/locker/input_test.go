@@ -90,7 +90,7 @@ func TestBadInput(t *testing.T) {
 		{"show a b", 64, "one key"},
 		{"break", 64, "one key"},
 		{"break free", 1, "free is free"},
-		{"show --url file://" + base + "/typo", 0, "nobody holds a lock"},
+		{"show --url file://" + base + "/typo", 0, "no locks are held"},
 		{"break --yes --url file://" + base + "/typo free", 1, "free is free"},
 		{"check --ttl 1ms file:", 64, "--ttl 1ms"},
 		{"check --at-once 0 file:", 64, "--at-once 0"},
@@ -160,7 +160,7 @@ func TestAcceptedInput(t *testing.T) {
 		{`locker run --key k echo a -- job`, 0, "a -- job\n", `warning: running "echo"`},
 		{`locker run --key --odd printenv LOCKER_KEY`, 0, "--odd\n", "warning: using"},
 		{`locker run --key held --key b printenv LOCKER_KEY`, 0, "b\n", "--extra-key"},
-		{`locker run --url "$LOCKER_URL " --key held -nE 0 echo job`, 0, "", "warning: ignored a space"},
+		{`locker run --url " $LOCKER_URL" --key held -nE 0 echo job`, 0, "", "warning: ignored a space"},
 		{`locker show redis://127.0.0.1:1`, 1, "is free", "did you mean --url"},
 		{`LOCKER_URL= locker show never-held`, 1, "is free", "local to this host"},
 
@@ -168,7 +168,7 @@ func TestAcceptedInput(t *testing.T) {
 		{`locker show help`, 1, "help is free", ""},
 		{`locker show -- --json`, 1, "--json is free", ""},
 		{`u=$LOCKER_URL; LOCKER_URL=bad locker --url="$u" run --key held -n true`, 75, "", "is held by"},
-		{`locker break broken --yes`, 0, "taken away: broken", ""},
+		{`locker break broken --yes`, 0, "revoked: broken", ""},
 	} {
 		s := shell(t, locks, c.script)
 		has := func(got, want string) bool { return strings.Contains(got, want) && (want != "" || got == "") }

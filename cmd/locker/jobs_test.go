@@ -243,7 +243,7 @@ func TestAnotherUsersRights(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	run(t, locks, "break", "--yes", "job").ends(0, "taken away")
+	run(t, locks, "break", "--yes", "job").ends(0, "revoked")
 	select {
 	case <-s.done:
 		t.Errorf("it did not wait for the command, and said %q", s.err.String())
@@ -357,7 +357,7 @@ func TestWorkerOfAShell(t *testing.T) {
 		"told to end, with a trap": {func(t *testing.T, _ string, s *started) { signalTo(t, s.Process.Pid, unix.SIGTERM) }, 0},
 		"told to end":              {func(t *testing.T, _ string, s *started) { signalTo(t, s.Process.Pid, unix.SIGTERM) }, exitSignal + 15},
 		"taken away": {func(t *testing.T, work string, _ *started) {
-			run(t, filepath.Join(work, "locks"), "break", "--yes", "job").ends(0, "taken away")
+			run(t, filepath.Join(work, "locks"), "break", "--yes", "job").ends(0, "revoked")
 		}, exitLost},
 		"shell killed": {func(t *testing.T, work string, _ *started) {
 			pid, err := strconv.Atoi(exists(t, filepath.Join(work, "shell")))

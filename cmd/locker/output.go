@@ -19,9 +19,16 @@ import (
 // commandName prefixes messages. It is set before a command starts.
 var commandName = "locker"
 
+// derivedKey shortens a key made from the job's arguments, any of which may be a secret.
+var derivedKey = strings.NewReplacer()
+
+func hideArguments(key, program string) {
+	derivedKey = strings.NewReplacer(escape(key), program+" ...", key, program+" ...")
+}
+
 // printMessage prints one line on standard error.
 func printMessage(format string, args ...any) {
-	text := redactArgs(fmt.Sprintf(format, args...), os.Args[1:])
+	text := redactArgs(derivedKey.Replace(fmt.Sprintf(format, args...)), os.Args[1:])
 	fmt.Fprintf(os.Stderr, "%s: %s\n", commandName, printable(strings.ReplaceAll(text, "\n", "; ")))
 }
 
@@ -38,10 +45,6 @@ func warn(format string, args ...any) {
 // redactArgs hides the passwords of the arguments that text repeats. Redacting all of text would
 // garble advice such as "write redis://:PASSWORD@host".
 func redactArgs(text string, args []string) string {
-	escape := func(s string) string {
-		quoted := strconv.Quote(s)
-		return quoted[1 : len(quoted)-1]
-	}
 	for _, arg := range args {
 		arg = strings.TrimLeft(strings.TrimSpace(arg), "-")
 		name, value, _ := strings.Cut(arg, "=")
@@ -52,6 +55,12 @@ func redactArgs(text string, args []string) string {
 		}
 	}
 	return text
+}
+
+// escape returns s as %q prints it, without the quotes.
+func escape(s string) string {
+	quoted := strconv.Quote(s)
+	return quoted[1 : len(quoted)-1]
 }
 
 // printable replaces the characters with which text could control a terminal.

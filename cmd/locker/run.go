@@ -24,15 +24,16 @@ type job struct {
 	warnings atomic.Int64      // how many the library has logged
 	expiring chan *locker.Lock // receives a lock whose grace period has begun
 
-	locks []*locker.Lock // in the order of keys; nil until all are held
-	exit  childExit
+	locks   []*locker.Lock // in the order of keys; nil until all are held
+	granted time.Time      // when all were held
+	exit    childExit
 }
 
 // childExit describes how the child ended.
 type childExit struct {
 	status      error        // nil, an exitError or a signalError
 	err         error        // why the child could not be started
-	expiring    *locker.Lock // the lock for whose failing renewals the child was terminated
+	expiring    *locker.Lock // set if the child was terminated because this lock's renewals failed
 	interrupted bool         // the user or a supervisor asked for the end
 }
 
@@ -103,6 +104,7 @@ func (j *job) hold(ctx context.Context, client *locker.Client) error {
 		if endWait(); ctx.Err() != nil {
 			return ctx.Err()
 		}
+		j.granted = time.Now()
 		j.setLocks(locks)
 		j.exit = j.supervise()
 		// Compensate before the release, so that nobody else starts first if renewals recover.
@@ -149,24 +151,6 @@ func (j *job) setLocks(byKey map[string]*locker.Lock) {
 // valid reports whether every lock is still held.
 func (j *job) valid() bool {
 	return !slices.ContainsFunc(j.locks, func(l *locker.Lock) bool { return l.Err() != nil })
-}
-
-// close closes the client. If the minimum hold needs this process, close waits for its end or
-// returns a signalError.
-func (j *job) close(ctx context.Context, client *locker.Client) error {
-	if j.minHold == 0 || j.locks == nil {
-		_ = client.Close() // only a Client from Open can fail to close
-		return nil
-	}
-	if j.exit.interrupted {
-		return nil // Close could wait too
-	}
-	ctx, interrupt := context.WithCancelCause(ctx)
-	defer interrupt(nil)
-	defer j.signals.handle(interrupt)()
-	defer afterLongWait(func(context.Context) { printMessage("keeping the lock for --min-hold %v", j.minHold) })()
-	_ = client.Shutdown(ctx) // fails only if interrupted
-	return interruptedBy(ctx)
 }
 
 // explainWait says why a long wait lasts, unless the backend has logged a reason.
@@ -235,7 +219,7 @@ func (j *job) compensate(key string, token uint64, reason string) {
 	}
 	undo := exec.Command("sh", "-c", j.onLost) //nolint:noctx // nothing may cut it short
 	undo.Stdin, undo.Stdout, undo.Stderr = os.Stdin, os.Stdout, os.Stderr
-	undo.Env = append(j.environment(), "LOCKER_REASON="+reason)
+	undo.Env = append(j.environment(), "LOCKER_REASON="+reason, "LOCKER_LOST_KEY="+key)
 	defer j.signals.handle(func(error) { j.exit.interrupted = true })() // Ctrl-Z must still stop locker
 	if err := undo.Run(); err != nil {
 		printMessage("--on-lost: %v", err)
@@ -258,7 +242,7 @@ func (j *job) environment() []string {
 	}
 	env := slices.DeleteFunc(os.Environ(), func(v string) bool {
 		name, _, _ := strings.Cut(v, "=")
-		return own[name] != "" || name == "LOCKER_REASON"
+		return own[name] != "" || name == "LOCKER_REASON" || name == "LOCKER_LOST_KEY"
 	})
 	for name, value := range own {
 		env = append(env, name+"="+value)

@@ -32,8 +32,8 @@ period before the lock expires, and SIGKILL when it expires. If the lock is
 revoked or --max-hold is reached, the group gets SIGTERM at once and SIGKILL
 after --grace. Then --on-lost runs, and locker exits with 76.
 
---on-lost gets the same variables and LOCKER_REASON, which is "expiring",
-"expired", "taken", "disconnected" or "max hold".
+--on-lost gets the same variables, LOCKER_LOST_KEY, and LOCKER_REASON, which
+is "expiring", "expired", "taken", "disconnected" or "max hold".
 
 Without --wait, locker waits for the lock indefinitely, but gives up if the
 server is unavailable. Other clients can read the key, so set --key if the
@@ -123,7 +123,7 @@ func (o *runOptions) flags() []cli.Flag {
 			Usage: "how long to wait for the server and the lock",
 		},
 		&cli.BoolFlag{
-			Name: "no-wait", Aliases: []string{"n", "nonblock"}, Destination: &o.noWait,
+			Name: "no-wait", Aliases: []string{"n", "nb", "nonblock"}, Destination: &o.noWait,
 			Usage: "exit at once if the lock is held",
 		},
 		&durationFlag{
@@ -151,7 +151,7 @@ func (o *runOptions) flags() []cli.Flag {
 			Usage: "if the lock is lost, run `SCRIPT` with sh after the command has exited",
 		},
 		&cli.StringFlag{
-			Name: "command", Aliases: []string{"c"},
+			Name: "command", Aliases: []string{"c"}, OnlyOnce: true,
 			Usage: "run `SCRIPT` with sh instead of COMMAND",
 		},
 	}
@@ -193,6 +193,8 @@ func (o *runOptions) checkRanges(cmd *cli.Command) error {
 		return usagef("--min-hold %v: must not be negative", o.minHold)
 	case cmd.IsSet("max-hold") && o.maxHold <= 0:
 		return usagef("--max-hold %v: must be positive", o.maxHold)
+	case o.maxHold > 0 && o.minHold > o.maxHold:
+		return usagef("--min-hold must not exceed --max-hold")
 	case cmd.IsSet("grace") && (o.grace <= 0 || o.grace > o.ttl*2/3):
 		return usagef("--grace %v: must be positive and at most two thirds of the TTL (%v)", o.grace, o.ttl)
 	case o.permits < 1 || o.permits > locker.MaxPermits:
@@ -216,6 +218,9 @@ func (o *runOptions) parseKeys(cmd *cli.Command) error {
 		o.key = strings.Join(o.argv, " ")
 		if len(o.key) > locker.MaxKeyLength || !utf8.ValidString(o.key) {
 			return usagef("the command is too long for a key, or is not UTF-8; set --key")
+		}
+		if len(o.argv) > 1 {
+			hideArguments(o.key, o.program())
 		}
 	case cmd.Count("key") > 1:
 		warn("only the last --key is locked; use --extra-key to lock several keys")

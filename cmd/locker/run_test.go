@@ -104,7 +104,7 @@ func TestTakenAway(t *testing.T) {
 	obedient := start(t, locks, "run", "--key", "job", "--grace", "5s", "--on-lost", undo, "--", "sh", "-c", `trap "exit 3" TERM; echo $$ >"$0"; sleep 100 & wait`, file)
 	exists(t, file)
 	began := time.Now()
-	run(t, locks, "break", "--yes", "job").ends(0, "taken away: job (held by ")
+	run(t, locks, "break", "--yes", "job").ends(0, "revoked: job (held by ")
 	obedient.ends(76, "was lost: taken")
 	if took := time.Since(began); took > 4*time.Second {
 		t.Errorf("a command that ends at SIGTERM ended after %v", took)

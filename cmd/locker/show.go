@@ -13,17 +13,20 @@ import (
 	"github.com/urfave/cli/v3"
 
 	"github.com/locker/locker"
+	"github.com/locker/locker/internal/lockurl"
 )
 
 const showHelp = `Lists the held locks. EXPIRES is the time left unless the lock is renewed,
 and "?" marks what the backend does not know. The list shortens long labels.
 
 With KEY, shows that lock in full, or exits with 1 if it is free. PostgreSQL
-advisory locks cannot be listed, so they require KEY.
+advisory locks cannot be listed, so they require KEY. A semaphore's slots
+are separate locks, named KEY, KEY#slot1, KEY#slot2 and so on.
 
 --json prints an array of objects with the fields key, holder, id, token,
 since, until and waiters. The last three are null if unknown. An advisory
-lock also has a session, with the fields pid, addr and label.
+lock also has a session, with the fields pid, addr and label. Passwords are
+hidden where they can be recognized, except in the keys of --json.
 
 Examples:
   locker show
@@ -61,7 +64,7 @@ func showAll(ctx context.Context, l locker.Locker, asJSON bool) (err error) {
 	case asJSON:
 		err = showJSON(all...)
 	case len(all) == 0:
-		_, err = fmt.Println("nobody holds a lock")
+		_, err = fmt.Println("no locks are held")
 	default:
 		_, err = fmt.Print(formatTable(all, time.Now()))
 	}
@@ -107,7 +110,7 @@ type sessionJSON struct {
 func showJSON(holdings ...holding) error {
 	all := make([]holdingJSON, len(holdings))
 	for i, h := range holdings {
-		all[i] = holdingJSON{Key: h.Key, Holder: h.Holder, ID: h.ID, Token: h.Token}
+		all[i] = holdingJSON{Key: h.Key, Holder: lockurl.Redact(h.Holder), ID: h.ID, Token: h.Token}
 		if !h.Since.IsZero() {
 			all[i].Since = &h.Since
 		}

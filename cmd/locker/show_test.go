@@ -21,7 +21,7 @@ import (
 func TestShow(t *testing.T) {
 	t.Parallel()
 	locks := lockFolder(t)
-	run(t, locks, "show").ends(0, "nobody holds a lock")
+	run(t, locks, "show").ends(0, "no locks are held")
 	run(t, locks, "show", "--json").ends(0, "[]\n")
 	run(t, locks, "show", "job").ends(1, "job is free")
 	file := filepath.Join(t.TempDir(), "begun")

@@ -240,7 +240,7 @@ func TestBreakAsks(t *testing.T) {
 	x = atTerminal(t, locks, program, "break", "job")
 	x.expect("[y/N]")
 	x.types("y\n")
-	x.expect("taken away: job")
+	x.expect("revoked: job")
 	holder.ends(76, "taken")
 }
 

@@ -28,7 +28,7 @@ func As[T any](l Locker) (T, bool) {
 type Holding struct {
 	Key, ID, Holder string // ID is "" if unknown; Holder is "" without Capabilities.Labels
 	Token           uint64
-	Since           time.Time     // time of the grant by the server's clock; zero if unknown
+	Since           time.Time     // time of the grant by the server's clock (the holder's on etcd); zero if unknown
 	Remaining       time.Duration // time until the lease expires unless renewed; 0 if unknown
 	Waiters         int           // number of waiters queued at the server; -1 if unknown
 }

@@ -19,8 +19,8 @@ type Capabilities struct {
 	// take one more TTL after a failover, or if a partitioned client's locks share a session.
 	Expiry time.Duration
 	// EarlyFree lists the events, other than an operator's action, that free a lock before it
-	// expires. The holder learns of the loss at once if it is connected, and otherwise by the
-	// lock's deadline. Until then only the fencing token protects the resource.
+	// expires. The holder may not notice until its next renewal, or until its deadline if it
+	// cannot reach the server. Until then only the fencing token protects the resource.
 	EarlyFree EarlyFree
 	// Fair reports whether clients are granted a key in the order in which they started waiting.
 	Fair bool

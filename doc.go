@@ -66,7 +66,8 @@
 // it resumes. Some faults, listed in a backend's [EarlyFree] set, also free a lock before its
 // deadline. In both cases an old holder can write after a new one has started.
 //
-// To be safe against that, send [Lock.Token] with each write. Tokens increase with every grant of a
+// To be safe against that, present [Lock.Token] to the resource before you read what you will
+// change, and again with each write. Tokens increase with every grant of a
 // key, so the resource can reject any token lower than the highest it has seen. [Guard] does this
 // for a resource in memory, and backends provide guards for the data on their servers.
 //

@@ -125,8 +125,8 @@ func (l *Lock) left(now clock.Reading) time.Duration {
 func (l *Lock) Key() string { return l.lease.Key }
 
 // Token returns the fencing token. It is greater than that of every earlier grant of the key, and
-// renewal does not change it. Send it with every write, so that the resource can reject tokens
-// lower than the highest it has seen.
+// renewal does not change it. Present it before you read what you will change and with every
+// write, so that the resource can reject tokens lower than the highest it has seen.
 func (l *Lock) Token() uint64 { return l.lease.Token }
 
 // Deadline returns the time until which the lock is valid if no further renewal succeeds. After the

@@ -65,7 +65,7 @@ func TestScenarios(t *testing.T) {
 					if r.Peer != ours || r.Error != "" || len(r.Rounds) != 1 || r.Rounds[0] == nil {
 						t.Errorf("%+v", r)
 					}
-					if strings.HasPrefix(r.Figure, "told before") && *r.Rounds[0] <= 0 {
+					if strings.HasPrefix(r.Figure, "canceled before") && *r.Rounds[0] <= 0 {
 						t.Errorf("the next holder had the lock %v ms before the holder was told", -*r.Rounds[0])
 					}
 				}

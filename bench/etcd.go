@@ -183,7 +183,7 @@ func (m *etcdMonitor) sum(ctx context.Context, name string) (total float64, err 
 		total, found = total+figure, true
 	}
 	if err := lines.Err(); err != nil || !found {
-		return 0, errors.Join(err, fmt.Errorf("the server tells nothing that begins with %q", name))
+		return 0, errors.Join(err, fmt.Errorf("the server reports no metric with prefix %q", name))
 	}
 	return total, nil
 }

@@ -213,7 +213,7 @@ func (m *redisMonitor) commands(ctx context.Context, span time.Duration) (int64,
 			fmt.Fprintf(conn, "$%d\r\n%s\r\n", len(word), word)
 		}
 		if !lines.Scan() || lines.Text() != "+OK" {
-			return 0, fmt.Errorf("%s: the server answers %q", words[0], lines.Text())
+			return 0, fmt.Errorf("%s: unexpected reply %q", words[0], lines.Text())
 		}
 	}
 	var count atomic.Int64

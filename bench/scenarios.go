@@ -98,8 +98,8 @@ var (
 	partitioned = scenario{
 		name: "partitioned", title: "a holder is partitioned",
 		figures: []figure{
-			{"until it is told, share of the TTL", "", true},
-			{"told before the next holder has the lock, at least", "ms", false},
+			{"time to cancellation, share of the TTL", "", true},
+			{"canceled before the next holder has the lock, at least", "ms", false},
 		},
 		run: lossNotice,
 	}

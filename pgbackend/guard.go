@@ -20,8 +20,8 @@ const GuardTable = `CREATE TABLE IF NOT EXISTS locker_guards (
 	token bigint NOT NULL
 )`
 
-// Guard makes the database reject a writer that has lost its lock. Call it in the transaction that
-// writes, with the lock's token. If a higher token is recorded for the key, Guard returns
+// Guard makes the database reject a writer that has lost its lock. Call it in the transaction, before
+// any read, with the lock's token. If a higher token is recorded for the key, Guard returns
 // [locker.ErrStaleToken] and the caller must roll back. It needs the table [GuardTable].
 //
 // Other writers with the same key wait until the transaction ends. Set

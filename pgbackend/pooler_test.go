@@ -30,6 +30,7 @@ func TestPoolerModeIsRefused(t *testing.T) {
 				_, err := locker.OpenLocker(ctx, pooler.URL, locker.Config{})
 				wantError(t, err, "set pool_mode=session")
 				wantError(t, err, "LockTx works")
+				wantError(t, err, "postgres+table://")
 				if left := column(t, direct(t, server.URL), "SELECT objid::text FROM pg_locks WHERE locktype = 'advisory'"); len(left) > 0 {
 					t.Errorf("there are locks left: %q", left)
 				}

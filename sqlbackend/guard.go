@@ -22,8 +22,8 @@ const (
 ) ENGINE=InnoDB`
 )
 
-// Guard makes the database reject a writer that has lost its lock. Call it in the transaction that
-// writes, with the token of a lock from any backend. If a higher token is recorded for the key, Guard
+// Guard makes the database reject a writer that has lost its lock. Call it in the transaction, before
+// any read, with the token of a lock from any backend. If a higher token is recorded for the key, Guard
 // returns [locker.ErrStaleToken]. After any error the caller must roll back.
 //
 // Other guarded transactions on the key wait until this one ends, but renewals do not. Limit idle

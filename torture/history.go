@@ -62,7 +62,7 @@ const (
 const endOf = "end of "
 
 // leaderStops begins the Text of the fault that the member of a cluster which leads stands still; by which other fault follows.
-const leaderStops = "the leader stands still: "
+const leaderStops = "leader paused: "
 
 // versions are those of a key's two registers.
 type versions struct {

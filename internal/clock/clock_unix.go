@@ -21,9 +21,8 @@ func system() Clock {
 
 type boottime struct{}
 
-// Now reads the boot clock and then the monotonic one, and again if too much time lies between: a goroutine that was
-// preempted there would take its own delay for a suspend. A suspend of the machine between the two goes unseen, and need
-// not be seen: in that order it counts as one after the reading, which for the start of a lease is the safe side.
+// Now reads the boot clock and then the monotonic one. It retries after a long gap, which would look
+// like a suspend. In this order, a real suspend between the two counts against the lease.
 func (boottime) Now() Reading {
 	var r Reading
 	for range 8 {

@@ -13,8 +13,8 @@ import (
 
 // ErrMoved reports a pooler that does not keep a client on one server session.
 var ErrMoved = errors.New("a connection pooler moves statements between server sessions: " +
-	"connect directly, set pool_mode=session, or switch every client to postgres+table:// " +
-	"(package sqlbackend; LockTx also works in transaction mode)")
+	"connect directly or set pool_mode=session, or switch every client to postgres+table:// " +
+	"(package sqlbackend; LockTx works in transaction mode)")
 
 // probeTimeout is how long the probe waits for its notification.
 const probeTimeout = 2 * time.Second

@@ -40,7 +40,7 @@ func checkCommand() *cli.Command {
 			&cli.BoolFlag{Name: "review", Usage: "only review the settings"},
 			&durationFlag{
 				Name: "ttl", Destination: &h.TTL, Value: 2 * time.Second,
-				Usage: "the TTL of the test locks; the run takes longer with a longer one",
+				Usage: "the TTL of the test locks",
 			},
 			&cli.IntFlag{
 				Name: "at-once", Destination: &h.AtOnce, Value: 4,

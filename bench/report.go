@@ -6,6 +6,7 @@ import (
 	"io"
 	"math"
 	"os"
+	"strconv"
 	"strings"
 	"text/tabwriter"
 	"time"
@@ -69,7 +70,8 @@ func (r result) text() string {
 	if math.IsNaN(r.median()) {
 		return "never"
 	}
-	return strings.TrimSpace(fmt.Sprintf("%.4g %s", r.median(), r.Unit))
+	rounded, _ := strconv.ParseFloat(fmt.Sprintf("%.4g", r.median()), 64)
+	return strings.TrimSpace(strconv.FormatFloat(rounded, 'f', -1, 64) + " " + r.Unit)
 }
 
 // plot draws results: a bar for each peer's median, and a line for the spread over the rounds.

@@ -76,7 +76,7 @@ func (r result) text() string {
 
 // plot draws results: a bar for each peer's median, and a line for the spread over the rounds.
 func plot(file string, results []result) error {
-	const width, label, bars, line = 900, 210, 500, 20
+	const width, label, bars, line = 940, 210, 500, 20
 	var b strings.Builder
 	y, heading, most := 0, "", 0.0
 	for i, r := range results {

@@ -1,4 +1,5 @@
 package sqlbackend
+
 // Store exposes the table to tests.
 type Store = store
 

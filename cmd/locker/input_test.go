@@ -160,7 +160,7 @@ func TestAcceptedInput(t *testing.T) {
 		{`locker run --key k echo a -- job`, 0, "a -- job\n", `warning: running "echo"`},
 		{`locker run --key --odd printenv LOCKER_KEY`, 0, "--odd\n", "warning: using"},
 		{`locker run --key held --key b printenv LOCKER_KEY`, 0, "b\n", "--extra-key"},
-		{`locker run --url " $LOCKER_URL" --key held -nE 0 echo job`, 0, "", "warning: ignored a space"},
+		{`locker run --url "$LOCKER_URL/\$dir" --key k true`, 0, "", "warning: the URL's path contains"},
 		{`locker show redis://127.0.0.1:1`, 1, "is free", "did you mean --url"},
 		{`LOCKER_URL= locker show never-held`, 1, "is free", "local to this host"},
 

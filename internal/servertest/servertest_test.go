@@ -262,7 +262,7 @@ func TestMissing(t *testing.T) {
 		{"", "skip", "apt-get install redis-server"},
 		{"etcd", "skip", "apt-get install redis-server"},
 		{"etcd,redis", "fatal", "apt-get install redis-server"},
-		{"reddis", "fatal", "redis, etcd, postgres, containers"},
+		{"reddis", "fatal", "redis, etcd, postgres, mariadb, containers"},
 	} {
 		t.Setenv("LOCKER_TEST_REQUIRE", c.require)
 		judge := &judge{TB: t}

@@ -108,7 +108,7 @@ func TestCommand(t *testing.T) {
 	}{
 		{[]string{"-speed", "9"}, exitUsage, "flag provided but not defined: -speed"},
 		{[]string{"redis"}, exitUsage, `unexpected argument "redis"`},
-		{[]string{"-backend", "oracle"}, exitUsage, `unknown backend "oracle" (supported: redis,redlock,etcd,postgres,file`},
+		{[]string{"-backend", "oracle"}, exitUsage, `unknown backend "oracle" (supported: redis,redlock,etcd,postgres,postgres-table,mariadb,file`},
 		{[]string{"-backend", "file", "-broken", "all"}, exitUsage, "supported: choosy, double, kept, leaky, overdue, tired, token"},
 		{[]string{"-url", "mem://x"}, exitUsage, "within one process"},
 		{[]string{"-url", "file:", "-backend", "file"}, exitUsage, "not both"},

@@ -302,7 +302,7 @@ func TestOrphans(t *testing.T) {
 // A container's first process cannot kill itself, so it exits with 128 plus the signal.
 func TestFirstDies(t *testing.T) {
 	t.Parallel()
-	asFirst(t, `kill -TERM 1; sleep 100`).ends(128+15, "")
+	asFirst(t, `kill -TERM 1; exec sleep 100`).ends(128+15, "") // a process that is being forked can miss the signal
 }
 
 // asFirst runs a script under locker run, as the first process of a container.

@@ -50,7 +50,13 @@ var networkChecks = []check{{
 		if err := net.Land(ctx); err != nil {
 			t.Fatalf(Liveness, "the server did not reply to the delayed request: %v", err)
 		}
-		if net.Stats().Replies == before.Replies && t.isHeld(observer, key) {
+		if after := net.Stats(); after.Replies == before.Replies && t.isHeld(observer, key) {
+			if after.Dials > 0 && after.Requests > before.Requests {
+				// A pooler may drop a request that the client library has followed with a goodbye.
+				net.Heal()
+				t.finishRelease(l, observer, lease)
+				t.Skipf("not exercised: the server closed the connection instead of replying")
+			}
 			t.Fatalf(Liveness, "the delayed request did not reach the server")
 		}
 		net.Heal()

@@ -7,6 +7,8 @@ import (
 	"time"
 
 	"github.com/google/uuid"
+
+	"github.com/locker/locker/internal/clock"
 )
 
 // Acquire waits for the lock and renews it until [Lock.Release]. Most programs should use [Client.Do].
@@ -24,10 +26,10 @@ func (c *Client) Acquire(ctx context.Context, key string, opts ...Option) (*Lock
 	if err != nil {
 		return nil, &Error{Op: "acquire", Key: key, Err: err}
 	}
-	return c.acquire(ctx, key, s)
+	return c.acquire(ctx, OpAcquire, key, s)
 }
 
-func (c *Client) acquire(ctx context.Context, key string, s *settings) (*Lock, error) {
+func (c *Client) acquire(ctx context.Context, op Operation, key string, s *settings) (*Lock, error) {
 	if err := c.admit(ctx, key, s); err != nil {
 		return nil, &Error{Op: "acquire", Key: key, Err: err}
 	}
@@ -35,10 +37,10 @@ func (c *Client) acquire(ctx context.Context, key string, s *settings) (*Lock, e
 	start := time.Now()
 	l, err := c.await(ctx, key, s)
 	if err != nil {
-		c.observe(ctx, s, Event{Kind: EventAcquire, Key: key, Duration: time.Since(start), Err: err})
+		c.observe(ctx, s, Event{Kind: EventAcquire, Op: op, Key: key, Duration: time.Since(start), Err: err})
 		return nil, err
 	}
-	l.publish(key, time.Since(start))
+	l.publish(op, time.Since(start))
 	return l, nil
 }
 
@@ -52,7 +54,10 @@ func (c *Client) admit(ctx context.Context, key string, s *settings) error {
 	if err := ctx.Err(); err != nil {
 		return err
 	}
-	if !s.noWait && s.permits <= 1 {
+	if s.shared && !c.locker.Capabilities().Shared {
+		return fmt.Errorf("%w: the %s backend has no shared locks", errors.ErrUnsupported, c.backend())
+	}
+	if s.shared || !s.noWait && s.permits <= 1 {
 		if outer := c.enclosing(ctx, key); outer != nil {
 			return fmt.Errorf("%w: %w", errNested, outer.heldError())
 		}
@@ -61,7 +66,7 @@ func (c *Client) admit(ctx context.Context, key string, s *settings) error {
 }
 
 func (s *settings) request(key, id string) Request {
-	return Request{Key: key, ID: id, TTL: s.ttl, NoWait: s.noWait, NoExtend: s.noHeartbeat, Holder: s.holder}
+	return Request{Key: key, ID: id, TTL: s.ttl, NoWait: s.noWait, NoExtend: s.noHeartbeat, Shared: s.shared, Holder: s.holder}
 }
 
 func (s *settings) validateKey(key string) error {
@@ -79,10 +84,13 @@ func (c *Client) await(ctx context.Context, key string, s *settings) (l *Lock, e
 	wait := within(ctx, c.ctx, s.wait)
 	defer wait.end()
 	for failures := 0; ; failures++ {
-		if s.permits > 1 {
-			l, err = c.attemptSlots(ctx, wait, key, s)
-		} else {
-			l, err = c.attempt(ctx, wait, key, s)
+		switch {
+		case s.permits <= 1:
+			l, err = c.attempt(ctx, wait, key, 0, s)
+		case s.noWait:
+			l, err = c.tryPermit(ctx, wait, key, s)
+		default:
+			l, err = c.awaitPermit(ctx, wait, key, s)
 		}
 		if err == nil {
 			return l, nil
@@ -96,9 +104,10 @@ func (c *Client) await(ctx context.Context, key string, s *settings) (l *Lock, e
 // hangs is how long a failed request must have taken for the server to count as unresponsive.
 const hangs = time.Second
 
-// attempt waits for the key's turn in this process and then at the server, until wait is done.
-// The lock keeps the values of ctx.
-func (c *Client) attempt(ctx, wait context.Context, key string, s *settings) (*Lock, error) {
+// attempt waits for a slot's turn in this process and then at the server, until wait is done.
+// A plain lock is slot 0. The lock keeps the values of ctx.
+func (c *Client) attempt(ctx, wait context.Context, name string, slot int, s *settings) (*Lock, error) {
+	key := slotKey(name, slot)
 	id, err := uuid.NewV7()
 	if err != nil {
 		return nil, err
@@ -109,9 +118,11 @@ func (c *Client) attempt(ctx, wait context.Context, key string, s *settings) (*L
 	}
 	req := s.request(key, id.String())
 	l := newLock(ctx, c, s, req, turn)
+	l.key, l.slot = name, slot
 	req.Lost = l.lostByBackend
 	start := time.Now()
-	if err = c.obtain(wait, l, req); err == nil {
+	granted, err := c.obtain(wait, l, req)
+	if err == nil {
 		c.outage.record(nil)
 		return l, nil
 	}
@@ -128,8 +139,9 @@ func (c *Client) attempt(ctx, wait context.Context, key string, s *settings) (*L
 	case turn:
 		c.queue.pass(key)
 	}
-	if refused := s.noWait && isPlainlyHeld(err) && wait.Err() == nil; !refused {
-		c.work.Go(func() { c.withdraw(ctx, req, s) })
+	if refused := errors.Is(err, ErrRefused) || s.noWait && isPlainlyHeld(err) && wait.Err() == nil; granted || !refused {
+		class := cleanupClass{shard: c.renewer.shard(Lease{Key: req.Key, ID: req.ID})}
+		c.cleanups.add(ctx, class, s.releaseTimeout, func(ctx context.Context) { c.withdraw(ctx, req, s) })
 	}
 	return nil, err
 }
@@ -138,16 +150,16 @@ func (c *Client) attempt(ctx, wait context.Context, key string, s *settings) (*L
 // caller sends its request without the turn.
 func (c *Client) takeTurn(wait context.Context, key string, s *settings) (bool, error) {
 	if s.noWait {
-		turn, holder := c.queue.try(key)
+		turn, holder := c.queue.try(key, s.shared)
 		if holder != nil && holder.Err() != nil { // it expired while the process was stopped
-			turn, holder = c.queue.try(key)
+			turn, holder = c.queue.try(key, s.shared)
 		}
 		if holder != nil {
 			return false, holder.heldError()
 		}
 		return turn, nil
 	}
-	turn, err := c.queue.take(wait, key)
+	turn, err := c.queue.take(wait, key, s.shared)
 	if err == nil {
 		return turn, nil
 	}
@@ -161,13 +173,20 @@ func (c *Client) takeTurn(wait context.Context, key string, s *settings) (bool, 
 	}
 }
 
-// obtain gets a lease for l from the backend.
-func (c *Client) obtain(wait context.Context, l *Lock, req Request) error {
+// obtain gets a lease for l from the backend. It reports whether one was granted, even if it could
+// not be used.
+func (c *Client) obtain(wait context.Context, l *Lock, req Request) (granted bool, err error) {
 	before := c.clock.Now()
 	lease, err := c.locker.Acquire(wait, req)
 	if err != nil {
-		return err
+		return false, err
 	}
+	return true, c.confirm(wait, l, lease, before)
+}
+
+// confirm activates l with a lease whose request began at before. It renews the lease first if
+// little of it is known to be left.
+func (c *Client) confirm(wait context.Context, l *Lock, lease Lease, before clock.Reading) (err error) {
 	after := c.clock.Now()
 	// Start cannot be used if the machine was suspended during the call, or may have been between
 	// Start and the call. And a lease that aged during the wait may leave little before the margin.
@@ -219,8 +238,6 @@ func (c *Client) waitError(wait context.Context, key string, err error) error {
 
 // withdraw undoes a request whose outcome is unknown.
 func (c *Client) withdraw(ctx context.Context, req Request, s *settings) {
-	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), s.releaseTimeout)
-	defer cancel()
 	if err := c.release(ctx, Lease{Key: req.Key, ID: req.ID}, s); err != nil && !errors.Is(err, ErrLost) {
 		s.logger.WarnContext(ctx, "could not withdraw a failed acquire; any lock it was granted will expire",
 			"key", req.Key, "error", err)

@@ -24,13 +24,15 @@ func As[T any](l Locker) (T, bool) {
 	return none, false
 }
 
-// Holding describes the current holder of a key. Token is zero if the key is free.
+// Holding describes the current holder of a key. Token is zero if the key is free. If readers hold
+// the key, it describes one of them. Fields may be added.
 type Holding struct {
 	Key, ID, Holder string // ID is "" if unknown; Holder is "" without Capabilities.Labels
 	Token           uint64
 	Since           time.Time     // time of the grant by the server's clock (the holder's on etcd); zero if unknown
 	Remaining       time.Duration // time until the lease expires unless renewed; 0 if unknown
 	Waiters         int           // number of waiters queued at the server; -1 if unknown
+	Readers         int           // number of readers that hold the key; 0 if the lock is exclusive
 }
 
 // Inspector is an optional interface for a [Locker] that can report who holds a key.
@@ -53,7 +55,7 @@ type Lister interface {
 type Breaker interface {
 	// Break frees held.Key if the grant with held.Token still holds it, and returns ErrLost
 	// otherwise. The holder learns of the loss at once with Capabilities.ReportsLoss, and otherwise
-	// at its next renewal.
+	// at its next renewal. If that grant is a reader, the other readers keep the key.
 	Break(ctx context.Context, held Holding) error
 }
 

@@ -36,6 +36,8 @@ type Capabilities struct {
 	// Labels reports whether the server stores Request.Holder and shows it to clients that find the
 	// key held.
 	Labels bool
+	// Shared reports whether readers can hold a key together (see Request.Shared).
+	Shared bool
 }
 
 // EarlyFree is a set of events that free a lock before it expires.

@@ -2,6 +2,7 @@ package locker
 
 import (
 	"context"
+	"crypto/rand"
 	"errors"
 	"sync"
 	"sync/atomic"
@@ -12,13 +13,18 @@ import (
 // Client acquires locks from a [Locker], renews them, and cancels their contexts when they are lost.
 // It is safe for concurrent use. A program needs one Client for each lock server.
 type Client struct {
-	locker   Locker
-	owned    bool // Open created the Locker, so Close closes it
-	defaults *settings
-	clock    clock.Clock
-	queue    queue // goroutines that want the same key
-	leaders  queue // calls of Lead for the same key
-	outage   lastOutage
+	locker     Locker
+	owned      bool // Open created the Locker, so Close closes it
+	defaults   *settings
+	clock      clock.Clock
+	queue      queue      // goroutines that want the same key
+	leaders    queue      // calls of Lead for the same key
+	scans      scans      // inspections shared by calls that try for a permit once
+	semaphores semaphores // goroutines that want a permit of the same key
+	outage     lastOutage
+	renewer    *renewer
+	cleanups   cleanups
+	pingKey    string // see acquirePingKey
 
 	ctx     context.Context // Shutdown and Close cancel it, under mu, with ErrClosed
 	cancel  context.CancelCauseFunc
@@ -50,11 +56,16 @@ func New(l Locker, opts ...Option) (*Client, error) {
 		clock:    clock.System(),
 		locks:    make(map[*Lock]struct{}),
 		done:     make(chan struct{}),
+		pingKey:  pingPrefix + rand.Text(),
 	}
 	// Tests supply a clock to simulate a suspend. Its type is internal to this module.
 	if own, ok := As[interface{ Clock() clock.Clock }](l); ok {
 		c.clock = own.Clock()
 	}
+	c.scans.next = make(map[string]*scan)
+	c.semaphores.all = make(map[semaphoreID]*semaphore)
+	c.renewer = newRenewer(c)
+	c.cleanups = cleanups{work: &c.work, queues: make(map[cleanupClass]*cleanupQueue)}
 	c.ctx, c.cancel = context.WithCancelCause(context.Background())
 	c.closing, c.halt = context.WithCancel(context.Background())
 	return c, nil
@@ -62,26 +73,6 @@ func New(l Locker, opts ...Option) (*Client, error) {
 
 // Locker returns the Client's backend. Pass it to [As] to find optional interfaces.
 func (c *Client) Locker() Locker { return c.locker }
-
-// Inspect returns the current holder of key. The error matches [errors.ErrUnsupported] if the
-// backend is not an [Inspector].
-func (c *Client) Inspect(ctx context.Context, key string) (Holding, error) {
-	inspector, ok := As[Inspector](c.locker)
-	if !ok {
-		return Holding{}, &Error{Op: "inspect", Key: key, Backend: c.backend(), Err: errors.ErrUnsupported}
-	}
-	if err := c.begin(&c.work); err != nil {
-		return Holding{}, &Error{Op: "inspect", Key: key, Err: err}
-	}
-	defer c.work.Done()
-	call := within(ctx, c.ctx, 0)
-	defer call.end()
-	holding, err := inspector.Inspect(call, key)
-	if err != nil && call.Err() != nil && context.Cause(call) == ErrClosed { //nolint:errorlint // the cause that Close sets
-		err = &Error{Op: "inspect", Key: key, Err: ErrClosed}
-	}
-	return holding, err
-}
 
 // begin adds a call to group, unless the Client is closed or shutting down.
 func (c *Client) begin(group *sync.WaitGroup) error {

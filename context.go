@@ -18,9 +18,13 @@ type callContext struct {
 	deadline        time.Time       // zero if it has none of its own
 
 	mu    sync.Mutex
-	full  context.Context // nil until first use
-	stop  func()          // cancels full
 	ended bool
+	full  context.Context // nil until first use
+
+	// These release the parts of full, and are nil for a part that it does not need.
+	unhook    func() bool
+	stopTimer context.CancelFunc
+	cancel    context.CancelCauseFunc
 }
 
 // within returns a callContext that times out after bound, unless bound is zero. The caller must
@@ -38,8 +42,19 @@ func (c *callContext) end() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.ended = true
-	if c.full != nil {
-		c.stop()
+	c.stop()
+}
+
+// stop cancels the full context, if there is one. The caller holds c.mu.
+func (c *callContext) stop() {
+	if c.unhook != nil {
+		c.unhook()
+	}
+	if c.stopTimer != nil {
+		c.stopTimer()
+	}
+	if c.cancel != nil {
+		c.cancel(nil)
 	}
 }
 
@@ -48,26 +63,20 @@ func (c *callContext) whole() context.Context {
 	if c.full != nil {
 		return c.full
 	}
-	ctx, cancel := context.WithCancelCause(c.Context)
-	c.full, c.stop = ctx, func() { cancel(nil) }
+	ctx := c.Context
+	if c.client != nil || c.deadline.IsZero() {
+		ctx, c.cancel = context.WithCancelCause(ctx)
+	}
 	if c.client != nil {
-		unhook := context.AfterFunc(c.client, func() { cancel(ErrClosed) })
-		c.stop = func() {
-			unhook()
-			cancel(nil)
-		}
+		c.unhook = context.AfterFunc(c.client, func() { c.cancel(ErrClosed) })
 		if c.client.Err() != nil {
-			cancel(ErrClosed) // the AfterFunc may not have run yet
+			c.cancel(ErrClosed) // the AfterFunc may not have run yet
 		}
 	}
 	if !c.deadline.IsZero() {
-		stop := c.stop
-		timed, release := context.WithDeadline(ctx, c.deadline)
-		c.full, c.stop = timed, func() {
-			release()
-			stop()
-		}
+		ctx, c.stopTimer = context.WithDeadline(ctx, c.deadline)
 	}
+	c.full = ctx
 	if c.ended {
 		c.stop()
 	}

@@ -19,9 +19,13 @@ const self = "github.com/locker/locker"
 // library and the same tree: packages of this module by path, and other modules by name. An entry
 // that ends in a slash allows a whole tree. The nearest enclosing rule applies.
 var importRules = map[string][]string{
-	".": {"internal/clock", "internal/lockurl", "github.com/google/uuid"},
+	".": {"internal/clock", "internal/lockurl", "internal/renewal", "github.com/google/uuid"},
+
+	"internal/renewal": {},
 
 	"internal/lockurl": {},
+
+	"job": {"."},
 
 	"membackend": {".", "internal/clock", "internal/backend/"},
 
@@ -38,13 +42,18 @@ var importRules = map[string][]string{
 
 	"casbackend": {".", "internal/backend"},
 
+	"kubebackend": {".", "internal/clock", "internal/backend/", "casbackend"},
+
 	"sqlbackend":          {".", "internal/backend/", "casbackend"},
 	"sqlbackend/postgres": {".", "internal/backend/", "sqlbackend", "sqlbackend/internal/", "github.com/jackc/pgx/v5"},
 	"sqlbackend/mysql":    {".", "internal/backend/", "sqlbackend", "sqlbackend/internal/", "github.com/go-sql-driver/mysql"},
 
 	"conformance": {".", "internal/clock", "github.com/anishathalye/porcupine", "github.com/google/uuid", "golang.org/x/sys"},
 
+	"conformance/storetest": {".", "casbackend", "conformance"},
+
 	"internal/integration": {},
+	"internal/jobfaults":   {},
 
 	"internal/clock": {"golang.org/x/sys"},
 
@@ -53,7 +62,7 @@ var importRules = map[string][]string{
 	"internal/backend/pgurl": {".", "internal/backend/", "github.com/jackc/pgx/v5"},
 
 	"internal/compat": {
-		".", "filebackend", "redisbackend", "etcdbackend", "pgbackend",
+		".", "filebackend", "redisbackend", "etcdbackend", "pgbackend", "sqlbackend/",
 		"github.com/redis/go-redis/v9", "go.etcd.io/etcd/client/v3", "github.com/jackc/pgx/v5",
 	},
 
@@ -63,17 +72,17 @@ var importRules = map[string][]string{
 	},
 
 	"cmd": {
-		".", "internal/clock", "conformance", "membackend", "filebackend", "redisbackend", "etcdbackend", "pgbackend",
-		"sqlbackend/", "internal/backend/", "internal/lockurl", "golang.org/x/sys", "github.com/urfave/cli/v3",
+		".", "job", "internal/clock", "conformance", "membackend", "filebackend", "redisbackend", "etcdbackend", "pgbackend",
+		"kubebackend", "sqlbackend/", "internal/backend/", "internal/lockurl", "golang.org/x/sys", "github.com/urfave/cli/v3",
 		"github.com/redis/go-redis/v9", "google.golang.org/grpc",
 	},
 
 	"torture": {
 		".", "internal/clock", "internal/servertest", "conformance", "filebackend", "redisbackend", "etcdbackend", "pgbackend", "sqlbackend/",
-		"github.com/redis/go-redis/v9", "go.etcd.io/etcd/client/v3", "github.com/jackc/pgx/v5",
+		"kubebackend", "github.com/redis/go-redis/v9", "go.etcd.io/etcd/client/v3", "github.com/jackc/pgx/v5",
 	},
 
-	"examples": {".", "casbackend", "sqlbackend/", "membackend", "filebackend", "redisbackend", "etcdbackend", "pgbackend"},
+	"examples": {".", "job", "casbackend", "sqlbackend/", "membackend", "filebackend", "redisbackend", "etcdbackend", "pgbackend"},
 }
 
 // goPackage is what go list tells of a package.

@@ -65,28 +65,31 @@ func (c *Client) Do(ctx context.Context, key string, work func(ctx context.Conte
 		return &Error{Op: "acquire", Key: key, Err: err}
 	}
 	defer c.jobs.Done()
-	lock, err := c.acquire(ctx, key, s)
+	lock, err := c.acquire(ctx, OpDo, key, s)
 	if err != nil {
 		return err
 	}
 	return lock.run(ctx, work)
 }
 
+var errPanicked = errors.New("the work panicked or ended its goroutine")
+
 // run runs work, releases the lock, and compensates if it was lost.
 func (l *Lock) run(ctx context.Context, work func(context.Context, *Lock) error) (err error) {
 	workCtx, cancel := l.Bind(ctx)
-	defer func() { // runs even if work panics
+	err = errPanicked // unless work returns
+	defer func() {    // runs even if work panics
 		cancel()
-		if lost := l.finish(ctx); lost != nil {
-			err = &DoError{Lost: lost, Work: err, Compensation: l.compensate(ctx, lost)}
+		if lost := l.finish(ctx, err); lost != nil {
+			err = &DoError{Lost: lost, Work: err, Compensation: l.compensate(ctx, lost, err, []*Lock{l})}
 		}
 	}()
 	return work(workCtx, l)
 }
 
 // finish releases the lock after the work. It returns the loss, if there was one.
-func (l *Lock) finish(ctx context.Context) *LostError {
-	err := l.Release(ctx)
+func (l *Lock) finish(ctx context.Context, work error) *LostError {
+	err := l.release(ctx, l.settings.minHold, work)
 	if lost, ok := errors.AsType[*LostError](err); ok {
 		return lost
 	}
@@ -97,15 +100,30 @@ func (l *Lock) finish(ctx context.Context) *LostError {
 	return nil
 }
 
-// compensate runs the compensation, if there is one.
-func (l *Lock) compensate(ctx context.Context, lost *LostError) error {
+type tokensKey struct{}
+
+// CompensationTokens returns the token of every lock that the work held, by [Lock.Key]. The context is
+// the one passed to a compensation; for any other, the result is nil. After [Client.DoAll], use it to
+// undo the writes under all keys, and not only those under the key that was lost.
+func CompensationTokens(ctx context.Context) map[string]uint64 {
+	tokens, _ := ctx.Value(tokensKey{}).(map[string]uint64)
+	return tokens
+}
+
+// compensate runs the compensation, if there is one, for work that held l among all.
+func (l *Lock) compensate(ctx context.Context, lost *LostError, work error, all []*Lock) error {
 	if l.settings.compensate == nil {
 		return nil
 	}
-	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), compensationTimeout)
+	tokens := make(map[string]uint64, len(all))
+	for _, held := range all {
+		tokens[held.Key()] = held.Token()
+	}
+	ctx = context.WithValue(context.WithoutCancel(ctx), tokensKey{}, tokens)
+	ctx, cancel := context.WithTimeout(ctx, compensationTimeout)
 	defer cancel()
 	start := time.Now()
 	err := l.settings.compensate(ctx, lost)
-	l.observe(Event{Kind: EventCompensate, Duration: time.Since(start), Reason: lost.Reason, Err: err})
+	l.observe(Event{Kind: EventCompensate, Duration: time.Since(start), Reason: lost.Reason, Err: err, Work: work})
 	return err
 }

@@ -3,6 +3,7 @@ package locker_test
 import (
 	"context"
 	"strconv"
+	"strings"
 	"sync"
 	"testing"
 	"time"
@@ -67,7 +68,9 @@ func TestDoAllCompensatesOnce(t *testing.T) {
 	bubble(t, func(t *testing.T) {
 		s, c := setup(t)
 		var undo undone
+		var token uint64
 		err := c.DoAll(t.Context(), []string{"a", "b", "c"}, func(ctx context.Context, locks lockMap) error {
+			token = locks["b"].Token()
 			s.store.Expire("b")
 			matches(t, ctx.Err(), context.Canceled)
 			s.store.Expire("a")
@@ -76,7 +79,7 @@ func TestDoAllCompensatesOnce(t *testing.T) {
 			return nil
 		}, undo.option())
 		matches(t, err, locker.ErrLost)
-		equal(t, "compensations", undo.lost, []*locker.LostError{{Key: "b", Token: 2, Reason: locker.ReasonTaken}})
+		equal(t, "compensations", undo.lost, []*locker.LostError{{Key: "b", Token: token, Reason: locker.ReasonTaken}})
 		equal(t, "locks left", len(s.store.Holdings()), 0)
 	})
 }
@@ -93,4 +96,81 @@ func TestDoAllRefusesBadKeys(t *testing.T) {
 		}
 	}
 	equal(t, "requests", len(s.seen("acquire")), 0)
+}
+
+func TestDoAllTakesFreeKeysInTwoRounds(t *testing.T) {
+	bubble(t, func(t *testing.T) {
+		var events recorder
+		s, c := setup(t, events.option())
+		s.on("acquire", always(travels(time.Millisecond, 0)))
+		matches(t, c.DoAll(t.Context(), strings.Split("abcdefghij", ""), func(_ context.Context, locks lockMap) error {
+			equal(t, "locks", len(locks), 10)
+			equal(t, "time", s.now(), 2*time.Millisecond)
+			return nil
+		}), nil)
+		equal(t, "events", len(events.list()), 20)
+	})
+}
+
+func TestDoAllWaitsOnlyWithEarlierKeys(t *testing.T) {
+	bubble(t, func(t *testing.T) {
+		var events recorder
+		s, c := setup(t, events.option())
+		busy := acquire(t, s.rival())
+		done := background(func() error {
+			return c.DoAll(t.Context(), []string{"a", "b", "k", "y", "z"}, func(context.Context, lockMap) error { return nil })
+		})
+		var held []string
+		for _, h := range s.store.Holdings() {
+			held = append(held, h.Key)
+		}
+		equal(t, "held during the wait", held, []string{"a", "b", "k"})
+		matches(t, busy.Release(t.Context()), nil)
+		matches(t, <-done, nil)
+		equal(t, "events", len(events.list()), 10)
+	})
+}
+
+// Each call is granted one of the two keys that they have in common.
+func TestOneOfTwoOverlappingTriesRuns(t *testing.T) {
+	bubble(t, func(t *testing.T) {
+		s := newSpy(t)
+		delays := map[string]time.Duration{"a x": 1, "b x": 2, "b y": 1, "a y": 2}
+		s.on("release", always(travels(time.Millisecond, 0)))
+		s.on("acquire", func(int) fate {
+			req := s.calls[len(s.calls)-1].req
+			return travels(delays[req.Holder+" "+req.Key], 0)
+		})
+		try := func(name string) <-chan error {
+			c := newClient(t, s, locker.WithNoWait(), locker.WithHolder(name))
+			return background(func() error {
+				return c.DoAll(t.Context(), []string{name, "x", "y"}, func(context.Context, lockMap) error { return nil })
+			})
+		}
+		a, b := try("a"), try("b")
+		matches(t, <-a, nil)
+		matches(t, <-b, locker.ErrHeld)
+	})
+}
+
+func TestDoAllHoldsCountFromTheWork(t *testing.T) {
+	bubble(t, func(t *testing.T) {
+		s, c := setup(t)
+		releaseAfter(t, acquire(t, s.rival()), time.Minute)
+		err := c.DoAll(t.Context(), []string{"a", "k"}, func(ctx context.Context, locks lockMap) error {
+			equal(t, "token of the first grant", locks["a"].Token(), 2)
+			<-ctx.Done()
+			return nil
+		}, locker.WithMaxHold(2*time.Second))
+		matches(t, err, locker.ErrLost)
+		equal(t, "end of the maximum hold", s.now(), 62*time.Second)
+	})
+	bubble(t, func(t *testing.T) {
+		s, c := setup(t)
+		releaseAfter(t, acquire(t, s.rival()), time.Minute)
+		matches(t, c.DoAll(t.Context(), []string{"a", "k"}, func(context.Context, lockMap) error { return nil },
+			locker.WithMinHold(2*time.Second)), nil)
+		matches(t, s.rival().Do(t.Context(), "a", noWork), nil)
+		equal(t, "end of the minimum hold", s.now(), 62*time.Second)
+	})
 }

@@ -21,9 +21,12 @@
 // wait, and [WithNoWait] tries once. Use [Client.Acquire] for a lock that outlives one function.
 // Locks are not reentrant.
 //
-// [Client.Lead] elects a leader, [Client.DoAll] locks several keys, and [WithPermits] makes a key a
-// semaphore. Services can use [Client.Ping] for readiness, [WithObserver] for metrics, and
-// [Client.Shutdown] to let running work finish.
+// [Client.Lead] elects a leader, and [Client.Watch] follows it. [Client.DoAll] locks several keys,
+// [WithShared] lets readers hold a key together, and [WithPermits] makes a key a semaphore.
+//
+// Services can use [Client.Ping] for readiness, [WithObserver] for metrics, and
+// [Client.Shutdown] to let running work finish. Package [github.com/locker/locker/job] lets the
+// next holder recover and resume unfinished work, and runs work once per period.
 //
 // # Backends
 //

@@ -14,14 +14,18 @@ var (
 	// ErrUnavailable means that the server could not be reached or cannot serve requests for now,
 	// as during a restart or a failover. The same call may succeed later.
 	ErrUnavailable = errors.New("locker: server unavailable")
+	// ErrRefused is for backends. It tells a Client that one call of Locker.Acquire left nothing to
+	// withdraw: the request was never sent, or the server rejected it. Programs should not test for
+	// it, because a Client's error can combine several calls.
+	ErrRefused = errors.New("locker: request refused")
 	// ErrLost means that a lock ended without being released. See [LostError].
 	ErrLost = errors.New("locker: lock lost")
 	// ErrReleased is the cause with which Release cancels a Lock's context.
 	ErrReleased = errors.New("locker: lock released")
 	// ErrClosed means that the Client or Locker was closed.
 	ErrClosed = errors.New("locker: closed")
-	// ErrStaleToken is returned by a guard that has seen a newer token. The writer has lost its
-	// lock.
+	// ErrStaleToken is returned by a guard or a RecordStore that has seen a newer token. The writer
+	// has lost its lock.
 	ErrStaleToken = errors.New("locker: stale fencing token")
 )
 

@@ -65,6 +65,36 @@ func Example_migration() {
 	// Output: holding both locks
 }
 
+// After Open, reach the backend's capabilities and optional interfaces through Client.Locker.
+func Example_backendFeatures() {
+	ctx := context.Background()
+	_, client := newExampleClient()
+	defer client.Close()
+
+	fmt.Println("freed early by:", client.Locker().Capabilities().EarlyFree)
+	if reviewer, ok := locker.As[locker.Reviewer](client.Locker()); ok {
+		fmt.Println(reviewer.Review(ctx))
+	}
+	// Output: freed early by: none
+}
+
+// Readers run together, and exclude only an ordinary lock on the same key.
+func Example_reader() {
+	ctx := context.Background()
+	_, client := newExampleClient()
+	defer client.Close()
+	readCatalog := func(ctx context.Context, lock *locker.Lock) error {
+		fmt.Println("reading", lock.Key())
+		return ctx.Err()
+	}
+
+	err := client.Do(ctx, "catalog", readCatalog, locker.WithShared())
+	fmt.Println(err)
+	// Output:
+	// reading catalog
+	// <nil>
+}
+
 // This is the example test in docs/guide.md.
 func TestJobStopsDuringOutage(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {

@@ -30,10 +30,10 @@ func ExampleWithTTL() {
 // Renewals let the work run for longer than the TTL.
 func ExampleWithHeartbeat() {
 	do(func(ctx context.Context, lock *locker.Lock) error {
-		time.Sleep(300 * time.Millisecond)
+		time.Sleep(2500 * time.Millisecond)
 		fmt.Println(ctx.Err(), lock.Err())
 		return nil
-	}, locker.WithTTL(100*time.Millisecond), locker.WithHeartbeat(20*time.Millisecond))
+	}, locker.WithTTL(2*time.Second), locker.WithHeartbeat(200*time.Millisecond))
 	// Output: <nil> <nil>
 }
 
@@ -120,7 +120,7 @@ func ExampleWithWarning() {
 	do(func(ctx context.Context, _ *locker.Lock) error {
 		<-ctx.Done()
 		return nil
-	}, locker.WithTTL(200*time.Millisecond), locker.WithoutHeartbeat(), locker.WithWarning(100*time.Millisecond, func(lock *locker.Lock) {
+	}, locker.WithTTL(time.Second), locker.WithoutHeartbeat(), locker.WithWarning(800*time.Millisecond, func(lock *locker.Lock) {
 		fmt.Println("about to expire:", lock.Key())
 	}))
 	// Output:

@@ -139,6 +139,109 @@ func ExampleWithPermits() {
 	// locker: "export" is held by another
 }
 
+func ExampleClient_InspectPermits() {
+	ctx := context.Background()
+	_, client := newExampleClient()
+	defer client.Close()
+
+	if _, err := client.Acquire(ctx, "export", locker.WithPermits(10)); err != nil {
+		fmt.Println(err)
+	}
+	holders, err := client.InspectPermits(ctx, "export", 10)
+	fmt.Println(len(holders), "of 10 permits are held", err)
+	// Output: 1 of 10 permits are held <nil>
+}
+
+func ExampleWithShared() {
+	ctx := context.Background()
+	_, client := newExampleClient()
+	defer client.Close()
+
+	for range 2 {
+		reader, err := client.Acquire(ctx, "catalog", locker.WithShared())
+		if err != nil {
+			fmt.Println(err)
+			return
+		}
+		fmt.Println("shared:", reader.Shared())
+	}
+	_, err := client.Acquire(ctx, "catalog", locker.WithNoWait())
+	fmt.Println("the writer must wait:", errors.Is(err, locker.ErrHeld))
+	// Output:
+	// shared: true
+	// shared: true
+	// the writer must wait: true
+}
+
+func ExampleCompensationTokens() {
+	ctx := context.Background()
+	store, client := newExampleClient()
+	defer client.Close()
+
+	transfer := func(context.Context, map[string]*locker.Lock) error {
+		store.Expire("account/7")
+		return nil
+	}
+	err := client.DoAll(ctx, []string{"account/3", "account/7"}, transfer,
+		locker.WithCompensation(func(ctx context.Context, _ *locker.LostError) error {
+			fmt.Println("undo the writes with", locker.CompensationTokens(ctx))
+			return nil
+		}))
+	fmt.Println("lost:", errors.Is(err, locker.ErrLost))
+	// Output:
+	// undo the writes with map[account/3:1 account/7:2]
+	// lost: true
+}
+
+func ExampleClient_Watch() {
+	ctx := context.Background()
+	_, client := newExampleClient()
+	defer client.Close()
+
+	if _, err := client.Acquire(ctx, "leader", locker.WithHolder("10.0.0.7:8080")); err != nil {
+		fmt.Println(err)
+	}
+	for leader, err := range client.Watch(ctx, "leader", time.Second) {
+		if err == nil && leader.Token != 0 {
+			fmt.Println("forward requests to", leader.Holder)
+			break
+		}
+	}
+	// Output: forward requests to 10.0.0.7:8080
+}
+
+func ExampleClient_List() {
+	ctx := context.Background()
+	_, client := newExampleClient()
+	defer client.Close()
+
+	if _, err := client.Acquire(ctx, "report", locker.WithHolder("worker 1")); err != nil {
+		fmt.Println(err)
+	}
+	for held, err := range client.List(ctx) {
+		fmt.Println(held.Key, "is held by", held.Holder, err)
+	}
+	// Output: report is held by worker 1 <nil>
+}
+
+func ExampleClient_Break() {
+	ctx := context.Background()
+	_, client := newExampleClient()
+	defer client.Close()
+
+	lock, err := client.Acquire(ctx, "upload/9")
+	if err != nil {
+		fmt.Println(err)
+		return
+	}
+	key, token := lock.Key(), lock.Token() // any process that knows these can free the lock
+	fmt.Println(client.Break(ctx, key, token))
+	fmt.Println("already free:", errors.Is(client.Break(ctx, key, token), locker.ErrLost))
+	// Output:
+	// <nil>
+	// already free: true
+}
+
 func ExampleReviewer() {
 	_, client := newExampleClient()
 	defer client.Close()

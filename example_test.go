@@ -75,6 +75,11 @@ func ExampleOpen() {
 	// locker: mem: open: unsupported URL parameter "ttl" (supported: none)
 }
 
+// A decorator leaves keys and leases alone, and says so by Unwrap.
+type decorator struct{ locker.Locker }
+
+func (d decorator) Unwrap() locker.Locker { return d.Locker }
+
 // Use OpenLocker to wrap a backend before passing it to New.
 func ExampleOpenLocker() {
 	l, err := locker.OpenLocker(context.Background(), "mem://decorated", locker.Config{})

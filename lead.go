@@ -15,7 +15,8 @@ const maxLeadErrors = 3
 // two terms for a key never overlap, even if fn is slow to stop.
 //
 // Lead retries failed campaigns with backoff, and ignores WithWait, WithNoWait and WithPermits.
-// It returns:
+// [WithMaxHold] limits each term; pass it [NoLimit] to lift a Client's default. Followers can find
+// the leader with [Client.Watch]. Lead returns:
 //
 //   - fn's result, if fn returns while it still leads. The lock is released.
 //   - An error matching ctx's error when ctx is done, or ErrClosed after Shutdown or Close.
@@ -28,6 +29,9 @@ func (c *Client) Lead(ctx context.Context, key string, fn func(ctx context.Conte
 	}
 	if err == nil && fn == nil {
 		err = errors.New("the function is nil")
+	}
+	if err == nil && s.shared {
+		err = errors.New("WithShared cannot be combined with Lead: every reader would lead")
 	}
 	if err == nil && c.enclosing(ctx, key) != nil {
 		err = errNested
@@ -60,7 +64,7 @@ func (c *Client) Lead(ctx context.Context, key string, fn func(ctx context.Conte
 
 // campaign runs terms until ctx is done, fn resigns, or an error persists.
 func (c *Client) campaign(ctx context.Context, key string, fn func(context.Context, *Lock) error, s *settings) error {
-	if _, err := c.leaders.take(ctx, key); err != nil {
+	if _, err := c.leaders.take(ctx, key, false); err != nil {
 		return err
 	}
 	defer c.leaders.pass(key)
@@ -68,7 +72,7 @@ func (c *Client) campaign(ctx context.Context, key string, fn func(context.Conte
 	working := false // a campaign has won, or has waited for another leader
 	for retries, failures := 0, 0; ; retries++ {
 		start := time.Now()
-		lock, err := c.acquire(ctx, key, s)
+		lock, err := c.acquire(ctx, OpLead, key, s)
 		switch {
 		case err == nil:
 			if err = lock.run(ctx, fn); !lock.wasLost() || ctx.Err() != nil {

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/locker/locker/internal/clock"
+	"github.com/locker/locker/internal/renewal"
 )
 
 // Lock is an acquired lock. It is valid until its deadline, which each renewal moves forward, and
@@ -17,34 +18,31 @@ type Lock struct {
 	client   *Client
 	settings *settings
 	ctx      context.Context // canceled when the lock ends, with the cause
-	key      string          // as the caller named it, without a slot
+	cancel   context.CancelCauseFunc
+	key      string // as the caller named it, without a slot
 	slot     int
+	entry    renewal.Entry[*Lock] // belongs to the Client's scheduler
 
 	mu       sync.Mutex
 	lease    Lease         // the latest; Key, ID, Holder and Token are fixed after the grant
+	shard    string        // of the latest lease; see Sharder
 	from     clock.Reading // read just before the call that lease.Start belongs to
-	granted  clock.Reading // the same for the first lease
+	granted  clock.Reading // the start of the minimum and maximum hold
 	acquired time.Time     // when the grant arrived
 	deadline time.Time
-	end      error // nil while the lock is valid, then *LostError or ErrReleased
-	turn     bool  // the lock has the key's turn in the Client's queue
+	timer    *time.Timer // runs step
+	end      error       // nil while the lock is valid, then *LostError or ErrReleased
+	turn     bool        // the request had a turn in the Client's queue, and the lock has not left it
 
-	renewals context.Context         // the heartbeat's context: ctx, until interrupt separates the two
-	cancel   context.CancelCauseFunc // cancels renewals
+	failed bool // a renewal has failed since the last success
+	warned bool // the warning has run since the last success
+	stray  bool // a renewal got no reply, and may still reach the server
 
+	idle bool // DoAll is waiting for other keys, so the hold has not started
+
+	op         Operation // set with published
 	published  bool      // the caller has received the lock
 	lossReport sync.Once // see reportLoss
-
-	timer    *time.Timer   // runs step
-	nextTry  time.Time     // when to renew
-	asked    bool          // a renewal has come due since the last success
-	tries    int           // renewals in flight
-	beats    int           // automatic renewals in flight
-	idle     chan struct{} // created by quiet; closed when tries reaches zero
-	failures int           // failed renewals since the last success
-	failing  bool          // a renewal has failed or is overdue
-	stray    bool          // a renewal got no reply, and may still reach the server
-	warned   bool          // the warning has run since the last success
 
 	cleanAt  time.Time // when to release an ended lock at the server
 	cleaning bool
@@ -56,9 +54,8 @@ var errSuspended = errors.New("the machine was suspended during the request")
 
 // newLock returns a Lock that has not been granted yet.
 func newLock(ctx context.Context, c *Client, s *settings, req Request, turn bool) *Lock {
-	l := &Lock{client: c, settings: s, turn: turn, lease: Lease{Key: req.Key, ID: req.ID, Holder: req.Holder}}
+	l := &Lock{client: c, settings: s, turn: turn, idle: s.idle, lease: Lease{Key: req.Key, ID: req.ID, Holder: req.Holder}}
 	l.ctx, l.cancel = context.WithCancelCause(context.WithoutCancel(ctx))
-	l.renewals = l.ctx
 	return l
 }
 
@@ -67,11 +64,22 @@ func newLock(ctx context.Context, c *Client, s *settings, req Request, turn bool
 // (https://redis.io/docs/latest/develop/clients/patterns/distributed-locks/).
 func margin(ttl time.Duration) time.Duration { return ttl/100 + 2*time.Millisecond }
 
-// grant activates the lock with its first lease. It fails if the lease has already ended or the
-// Client is closed.
+// grant activates the lock with its first lease, and schedules its renewals. It fails if the lease
+// has already ended or the Client is closed.
 func (l *Lock) grant(lease Lease, before, now clock.Reading) error {
+	shard := l.client.renewer.shard(lease)
 	l.mu.Lock()
-	defer l.mu.Unlock()
+	l.shard = shard
+	err := l.activate(lease, before, now)
+	term := l.term()
+	l.mu.Unlock()
+	if err == nil {
+		l.client.renewer.Add(l.ctx, &l.entry, l, term)
+	}
+	return err
+}
+
+func (l *Lock) activate(lease Lease, before, now clock.Reading) error {
 	if l.end != nil {
 		return unavailable(fmt.Errorf("revoked before the grant arrived: %v", l.end)) //nolint:errorlint // Acquire never returns ErrLost
 	}
@@ -102,19 +110,10 @@ func (l *Lock) accept(lease Lease, before, now clock.Reading) {
 		l.from = before // a request that was already in flight keeps the earlier, safe reading
 	}
 	l.deadline = lease.Start.Add(lease.TTL - l.margin())
-	l.nextTry = lease.Start.Add(l.every())
-	l.failures, l.asked, l.failing, l.warned = 0, false, false, false
+	l.failed, l.warned = false, false
 }
 
 func (l *Lock) margin() time.Duration { return max(margin(l.lease.TTL), l.settings.margin) }
-
-// every returns the renewal interval.
-func (l *Lock) every() time.Duration {
-	if h := l.settings.heartbeat; h > 0 && h < l.lease.TTL {
-		return h
-	}
-	return (l.lease.TTL - l.settings.margin) / 3
-}
 
 // left returns how much longer the lock is valid.
 func (l *Lock) left(now clock.Reading) time.Duration {
@@ -123,6 +122,9 @@ func (l *Lock) left(now clock.Reading) time.Duration {
 
 // Key returns the lock's name. With [WithPermits] it is the key of the lock's slot.
 func (l *Lock) Key() string { return l.lease.Key }
+
+// Holder returns the label set by [WithHolder].
+func (l *Lock) Holder() string { return l.lease.Holder }
 
 // Token returns the fencing token. It is greater than that of every earlier grant of the key, and
 // renewal does not change it. Present it before you read what you will change and with every
@@ -175,16 +177,35 @@ func (l *Lock) check(now clock.Reading) error {
 }
 
 // held returns how long the lock has been held.
-func (l *Lock) held(now clock.Reading) time.Duration { return now.Since(l.granted.Mono, l.granted) }
+func (l *Lock) held(now clock.Reading) time.Duration {
+	if l.idle {
+		return 0
+	}
+	return now.Since(l.granted.Mono, l.granted)
+}
+
+// startHold starts the minimum and maximum hold of an idle lock.
+func (l *Lock) startHold(now clock.Reading) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.idle, l.granted = false, now
+	if l.check(now) == nil {
+		l.timer.Reset(l.untilNext(now))
+	}
+}
 
 // lose ends a valid lock and schedules its cleanup. After an expiry or the maximum hold, the
 // cleanup waits for the end of the lease, which gives the work time to stop.
 func (l *Lock) lose(reason Reason, now clock.Reading) {
 	l.end = &LostError{Key: l.lease.Key, Token: l.lease.Token, Reason: reason}
 	l.cancel(l.end)
-	if l.published {
-		l.client.work.Go(l.reportLoss)
-	}
+	published := l.published
+	l.client.work.Go(func() {
+		l.client.renewer.Remove(&l.entry)
+		if published {
+			l.reportLoss()
+		}
+	})
 	l.passTurn()
 	l.cleanAt = now.Mono
 	if reason == ReasonExpired || reason == ReasonMaxHold {
@@ -198,7 +219,7 @@ func (l *Lock) lose(reason Reason, now clock.Reading) {
 func (l *Lock) passTurn() {
 	if l.turn {
 		l.turn = false
-		l.client.queue.pass(l.lease.Key)
+		l.client.queue.leave(l)
 	}
 }
 
@@ -218,52 +239,6 @@ func (l *Lock) lostByBackend(reason Reason) {
 			l.lose(reason, now)
 		}
 	}
-}
-
-// Extend renews the lock now, in addition to any automatic renewal. If the lock was lost or
-// released, the error matches [ErrLost]. After any other error, the lock keeps its previous
-// deadline.
-func (l *Lock) Extend(ctx context.Context) error {
-	if err := ctx.Err(); err != nil {
-		return &Error{Op: "extend", Key: l.lease.Key, Err: err}
-	}
-	ctx, cancel := context.WithCancel(ctx)
-	defer cancel()
-	l.mu.Lock()
-	stop := context.AfterFunc(l.renewals, cancel)
-	l.mu.Unlock()
-	defer stop()
-	var err error
-	for range 2 { // retry once after a suspend
-		l.mu.Lock()
-		if end := l.check(l.client.clock.Now()); end != nil {
-			l.mu.Unlock()
-			return l.ended(end)
-		}
-		l.tries++
-		l.mu.Unlock()
-		if err = l.renew(ctx, false); !errors.Is(err, errSuspended) {
-			break
-		}
-	}
-	if err == nil {
-		return nil
-	}
-	if end := l.Err(); end != nil {
-		return l.ended(end)
-	}
-	if _, wrapped := errors.AsType[*Error](err); !wrapped {
-		err = &Error{Op: "extend", Key: l.lease.Key, Backend: l.client.backend(), Err: err}
-	}
-	return err
-}
-
-// ended returns Extend's error for an ended lock. It makes ErrReleased match ErrLost too.
-func (l *Lock) ended(end error) error {
-	if errors.Is(end, ErrReleased) {
-		return fmt.Errorf("%w: %w", end, ErrLost)
-	}
-	return end
 }
 
 // heldError describes l to another caller in this process that wants its key.

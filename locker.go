@@ -50,6 +50,26 @@ import (
 //
 // The backend keeps a waiter's place in the queue alive. The caller keeps a granted lease alive.
 //
+// # Shared leases
+//
+// A lease that was requested with Request.Shared is a reader, and any other lease is a writer. The
+// rules in this section apply to a backend with Capabilities.Shared.
+//
+// Readers MUST be granted a key together. A writer MUST exclude readers and be excluded by them,
+// even on the same Locker: there is no upgrade or downgrade.
+//
+// Each reader is a lease of its own, to which all rules for Acquire, Extend and Release apply.
+// Releasing, withdrawing or breaking a reader MUST NOT end another client's lease. A reader MUST
+// keep writers out for its own TTL, whatever the TTLs of the other readers, and their renewals
+// MUST NOT keep it alive.
+//
+// A new reader MUST NOT pass a waiting writer, even if its Locker already has a reader of the key.
+// Readers that hold the key can still be extended. Waiting readers MUST all be granted the key once
+// no writer holds it or waits ahead of them, including when that writer gives up.
+//
+// A writer's token MUST exceed that of every earlier reader. A reader's token MUST be unique and
+// exceed that of every earlier writer, but readers' tokens are in no particular order.
+//
 // # Contexts
 //
 // A context limits the call, not the lease. Canceling it MUST NOT end the lease that the call
@@ -82,11 +102,11 @@ import (
 type Locker interface {
 	// Acquire waits until req.Key is granted to req.ID, ctx is done, or the backend fails. With
 	// req.NoWait it makes one attempt, and returns ErrHeld, preferably as a *HeldError, if the key
-	// has another holder or a waiter.
+	// has another holder or a waiter. Readers do not count against a request with req.Shared.
 	//
-	// The lease's Token MUST be greater than that of every earlier grant of the key, within the
-	// limits of Capabilities.Fencing. Its TTL may be longer than requested, but shorter only if
-	// req.FirstTTL allows it.
+	// The lease's Token MUST be greater than that of every earlier grant of the key, unless both
+	// are readers, within the limits of Capabilities.Fencing. Its TTL may be longer than requested,
+	// but shorter only if req.FirstTTL allows it.
 	//
 	// Acquire is idempotent by req.ID: a retried request MUST NOT be granted or queued twice. A
 	// request that reaches the server after its own release or withdrawal (see Release) MUST NOT be
@@ -97,9 +117,12 @@ type Locker interface {
 	// it lost.
 	//
 	// If ctx ends the wait, the error matches ctx's error, and also ErrHeld if the key was found
-	// held. After any error but an unwrapped ErrHeld or *HeldError, the request may have been
-	// granted or queued. The caller then either retries Release(Lease{Key, ID}) until the server
-	// replies, as Client does, or lets the request expire. Acquire never returns ErrLost.
+	// held. Acquire never returns ErrLost.
+	//
+	// An error SHOULD match ErrRefused if nothing that the call sent has taken or can still take
+	// effect, and MUST NOT match it otherwise. After any other error but an unwrapped ErrHeld or
+	// *HeldError, the request may have been granted or queued. The caller then either retries
+	// Release(Lease{Key, ID}) until the server replies, as Client does, or lets the request expire.
 	Acquire(ctx context.Context, req Request) (Lease, error)
 
 	// Extend renews a held lease for lease.TTL and returns it with its new Start. It returns
@@ -173,6 +196,9 @@ type Request struct {
 	// NoExtend means that the lease will not be renewed automatically, so it needs its own server
 	// timer. A backend that has a timer for every lease ignores it.
 	NoExtend bool
+	// Shared asks for a reader's lease; see "Shared leases" in [Locker]. A backend without
+	// Capabilities.Shared grants an exclusive lease or returns errors.ErrUnsupported.
+	Shared bool
 	// Holder is a label that identifies the caller to operators. It is at most [MaxHolderLength]
 	// bytes of UTF-8.
 	Holder string
@@ -186,9 +212,10 @@ type Request struct {
 // Lease is one grant of a lock. Fields may be added, so do not compare leases with ==.
 type Lease struct {
 	Key, ID, Holder string
-	// Token is the fencing token. It is greater than that of every earlier grant of Key, and
-	// renewal does not change it. A resource that records the highest token it has seen can reject
-	// a late write with [ErrStaleToken]. Token is at most 2^53, so a float64 holds it exactly.
+	// Token is the fencing token. It is greater than that of every earlier grant of Key, unless both
+	// are readers, and renewal does not change it. A resource that records the highest token it has
+	// seen can reject a late write with [ErrStaleToken]. Token is at most 2^53, so a float64 holds
+	// it exactly.
 	Token uint64
 	// TTL is the granted TTL. It is at least the requested one, unless Request.FirstTTL allows
 	// less.

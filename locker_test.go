@@ -106,11 +106,6 @@ func TestErrors(t *testing.T) {
 	}
 }
 
-// A decorator leaves keys and leases alone, and says so by Unwrap.
-type decorator struct{ locker.Locker }
-
-func (d decorator) Unwrap() locker.Locker { return d.Locker }
-
 // A prefixer changes keys, and so has no Unwrap.
 type prefixer struct{ locker.Locker }
 

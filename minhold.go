@@ -8,7 +8,9 @@ import (
 
 // WithMinHold keeps a lock for at least d after it was granted, even if it is released earlier, so
 // that schedulers whose clocks differ by less than d run a job once. An early Release returns nil
-// without waiting, and a loss that is discovered later is only logged. A lost lock is not kept.
+// without waiting, and a loss that is discovered later is only logged. A lost lock is not kept, nor is
+// one whose process dies before Release. To run once per period, use package job.
+// In [Client.DoAll], d counts from the start of the work. Zero means no minimum.
 //
 // If d outlasts the lease, Release asks the server to extend the lease to the end of d. If the backend
 // cannot do that, or a renewal has failed, the Client keeps renewing the lock, and
@@ -18,7 +20,7 @@ import (
 // choose a TTL that is not much longer than d. Backends with [EarlyFreeDisconnect] free the lock when
 // the process ends. On those, Close waits for the end of d or of the lease, whichever comes first.
 func WithMinHold(d time.Duration) Option {
-	return positive("WithMinHold", d, func(s *settings) { s.minHold = d })
+	return nonNegative("WithMinHold", d, func(s *settings) { s.minHold = d })
 }
 
 // keepFor postpones the release of a lock that has been held for less than minHold, and reports

@@ -9,9 +9,11 @@ import (
 
 // An Observer receives a Client's events, for metrics and tracing. The context has the values of the
 // call that acquired the lock, and may be canceled. An Observer is called from several goroutines.
-// It must return quickly, and must not release locks or close the Client.
+// It must return quickly, and must not release locks or close the Client. If it blocks, renewals
+// continue, but their events are dropped once about a thousand are outstanding.
 //
-// Every successful EventAcquire is followed by exactly one EventRelease or EventLoss.
+// Every successful EventAcquire is followed by exactly one EventRelease or EventLoss, unless the
+// Observer panics on it. The lock is then released, and the panic continues in the caller.
 type Observer func(ctx context.Context, event Event)
 
 // WithObserver sets the [Observer]. The lockerotel module provides one for OpenTelemetry.
@@ -28,12 +30,38 @@ func WithObserver(observer Observer) Option {
 // Event describes something that has just happened to a lock. Fields may be added.
 type Event struct {
 	Kind     EventKind
+	Op       Operation     // the method that requested the lock
+	Shared   bool          // see WithShared
 	Backend  string        // Capabilities.Backend
 	Key      string        // as the caller named it, without a slot suffix
 	Token    uint64        // zero for a failed acquire
 	Duration time.Duration // depends on Kind
+	Late     time.Duration // for EventRenew, how long the renewal had been due when it was sent
 	Reason   Reason        // set for EventLoss and EventCompensate
 	Err      error         // nil on success; a *LostError for EventLoss
+	// Work is the error of the function that ran under the lock, for EventRelease and
+	// EventCompensate. It is not nil after a panic. EventLoss usually comes before the work returns.
+	Work error
+}
+
+// Operation identifies a method of [Client] that acquires locks. Operations may be added.
+type Operation uint8
+
+// The operations. The wait of OpLead lasts as long as another process leads.
+const (
+	OpAcquire Operation = iota + 1
+	OpDo
+	OpDoAll
+	OpLead
+)
+
+// String returns "acquire", "do", "doall" or "lead".
+func (o Operation) String() string {
+	names := [...]string{"", "acquire", "do", "doall", "lead"}
+	if o > 0 && int(o) < len(names) {
+		return names[o]
+	}
+	return fmt.Sprintf("Operation(%d)", uint8(o))
 }
 
 // EventKind identifies an [Event]. Kinds may be added.
@@ -59,15 +87,15 @@ func (k EventKind) String() string {
 
 func (c *Client) observe(ctx context.Context, s *settings, event Event) {
 	if s.observer != nil {
-		event.Backend = c.backend()
+		event.Backend, event.Shared = c.backend(), s.shared
 		s.observer(ctx, event)
 	}
 }
 
-// observe reports an event, unless the lock is a surplus permit that no caller has seen.
+// observe reports an event, unless no caller has seen the lock.
 func (l *Lock) observe(event Event) {
 	if l.isPublished() {
-		event.Key, event.Token = l.key, l.Token()
+		event.Op, event.Key, event.Token = l.op, l.key, l.Token()
 		l.client.observe(l.ctx, l.settings, event)
 	}
 }
@@ -79,10 +107,17 @@ func (l *Lock) isPublished() bool {
 }
 
 // publish reports the acquire of a lock that is about to be returned, and enables its later events.
-func (l *Lock) publish(key string, waited time.Duration) {
-	l.client.observe(l.ctx, l.settings, Event{Kind: EventAcquire, Key: key, Token: l.Token(), Duration: waited})
+func (l *Lock) publish(op Operation, waited time.Duration) {
+	returned := false
+	defer func() {
+		if !returned { // the observer panicked, so the caller will never get the lock
+			l.discard(l.ctx)
+		}
+	}()
+	l.client.observe(l.ctx, l.settings, Event{Kind: EventAcquire, Op: op, Key: l.key, Token: l.Token(), Duration: waited})
+	returned = true
 	l.mu.Lock()
-	l.key, l.published = key, true
+	l.op, l.published = op, true
 	lost := l.end != nil
 	l.mu.Unlock()
 	if lost {
@@ -92,12 +127,12 @@ func (l *Lock) publish(key string, waited time.Duration) {
 
 // reportLoss reports a lost lock once. Release calls it too, so that the loss precedes compensation.
 func (l *Lock) reportLoss() {
-	l.lossReport.Do(func() { l.reportEnd(l.Err(), time.Now()) })
+	l.lossReport.Do(func() { l.reportEnd(l.Err(), nil, time.Now()) })
 }
 
 // reportEnd reports a loss if err is one, and a release otherwise.
-func (l *Lock) reportEnd(err error, at time.Time) {
-	event := Event{Kind: EventRelease, Duration: at.Sub(l.acquired), Err: err}
+func (l *Lock) reportEnd(err, work error, at time.Time) {
+	event := Event{Kind: EventRelease, Duration: at.Sub(l.acquired), Err: err, Work: work}
 	if lost, ok := errors.AsType[*LostError](err); ok {
 		event.Kind, event.Reason = EventLoss, lost.Reason
 		l.settings.logger.WarnContext(l.ctx, "lock lost", "key", lost.Key, "token", lost.Token, "reason", lost.Reason.String())

@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -103,4 +104,65 @@ func BenchmarkDo(b *testing.B) {
 	}
 	b.Run("plain", func(b *testing.B) { run(b) })
 	b.Run("observer", func(b *testing.B) { run(b, locker.WithObserver(func(context.Context, locker.Event) {})) })
+}
+
+func TestObserverPanicLeaksNoLock(t *testing.T) {
+	for _, kind := range []locker.EventKind{locker.EventAcquire, locker.EventRelease} {
+		for _, keys := range [][]string{{"k"}, {"a", "k"}, {"a", "b", "k", "z"}} {
+			bubble(t, func(t *testing.T) {
+				s, c := setup(t, locker.WithObserver(func(_ context.Context, e locker.Event) {
+					if e.Kind == kind && e.Key == "k" {
+						panic("observer")
+					}
+				}))
+				defer func() {
+					equal(t, "panic", recover(), any("observer"))
+					equal(t, "locks left", len(s.store.Holdings()), 0)
+					matches(t, c.Shutdown(t.Context()), nil)
+				}()
+				if len(keys) == 1 {
+					_ = c.Do(t.Context(), "k", noWork)
+				}
+				_ = c.DoAll(t.Context(), keys, func(context.Context, lockMap) error { return nil })
+			})
+		}
+	}
+}
+
+func TestBlockedObserverIsBounded(t *testing.T) {
+	bubble(t, func(t *testing.T) {
+		var blocked atomic.Int32
+		unblock := make(chan struct{})
+		_, c := setup(t, locker.WithObserver(func(_ context.Context, e locker.Event) {
+			if e.Kind == locker.EventRenew {
+				blocked.Add(1)
+				<-unblock
+			}
+		}))
+		l := acquire(t, c)
+		time.Sleep(400 * ttl)
+		matches(t, l.Err(), nil)
+		equal(t, "blocked calls after 1,200 renewals", blocked.Load(), 1024)
+		close(unblock)
+	})
+}
+
+func TestEventsCarryOperationAndWork(t *testing.T) {
+	bubble(t, func(t *testing.T) {
+		var got []string
+		_, c := setup(t, locker.WithObserver(func(_ context.Context, e locker.Event) {
+			got = append(got, fmt.Sprint(e.Op, " ", e.Kind, " ", e.Shared, " ", e.Work))
+		}))
+		fail := func(context.Context, *locker.Lock) error { return errRefused }
+		matches(t, acquire(t, c, locker.WithShared()).Release(t.Context()), nil)
+		matches(t, c.Do(t.Context(), "k", fail), errRefused)
+		matches(t, c.Lead(t.Context(), "k", noWork), nil)
+		matches(t, c.DoAll(t.Context(), []string{"k"}, func(context.Context, lockMap) error { return errRefused }), errRefused)
+		equal(t, "events", got, []string{
+			"acquire acquire true <nil>", "acquire release true <nil>",
+			"do acquire false <nil>", "do release false connection refused",
+			"lead acquire false <nil>", "lead release false <nil>",
+			"doall acquire false <nil>", "doall release false connection refused",
+		})
+	})
 }

@@ -8,6 +8,9 @@ import (
 	"maps"
 	"net"
 	"net/url"
+	"reflect"
+	"regexp"
+	"runtime"
 	"slices"
 	"sync"
 
@@ -24,16 +27,30 @@ type Config struct {
 	Logger *slog.Logger
 }
 
+// An opener is the function that was registered for a scheme.
+type opener struct {
+	open    func(context.Context, Config) (Locker, error)
+	builtin bool // it belongs to one of this module's backends
+}
+
 var openers = struct {
 	sync.RWMutex
-	byScheme map[string]func(context.Context, Config) (Locker, error)
-}{byScheme: make(map[string]func(context.Context, Config) (Locker, error))}
+	byScheme map[string]opener
+}{byScheme: make(map[string]opener)}
+
+// builtinFunc matches the name of a function in one of this module's backends. Going by the package
+// means that a new backend cannot forget to yield its schemes.
+var builtinFunc = regexp.MustCompile(`^` + regexp.QuoteMeta(reflect.TypeFor[Config]().PkgPath()) + `/\w+backend[./]`)
 
 // Register makes a backend available to [Open] under a URL scheme. Backends call it from an init
 // function, so a program selects them by import.
 //
 // A scheme starts with a lower-case letter, followed by lower-case letters, digits, "+", "-" or ".".
 // Register panics if the scheme is invalid or already registered, or if open is nil.
+//
+// This module may add schemes, so a program's registration takes precedence over the module's,
+// whichever comes first. The exceptions are file, mem, etcd, postgres, postgresql, redis, redlock,
+// redis+unix, redis+sentinel, redis+cluster and their TLS forms.
 func Register(scheme string, open func(context.Context, Config) (Locker, error)) {
 	switch {
 	case !lockurl.ValidScheme(scheme):
@@ -42,12 +59,16 @@ func Register(scheme string, open func(context.Context, Config) (Locker, error))
 	case open == nil:
 		panic(fmt.Sprintf("locker: Register(%q): the function is nil", scheme))
 	}
+	name := runtime.FuncForPC(reflect.ValueOf(open).Pointer()).Name()
+	added := opener{open: open, builtin: builtinFunc.MatchString(name)}
 	openers.Lock()
 	defer openers.Unlock()
-	if _, taken := openers.byScheme[scheme]; taken {
+	switch existing, taken := openers.byScheme[scheme]; {
+	case taken && (existing.builtin == added.builtin || lockurl.Reserved(scheme)):
 		panic(fmt.Sprintf("locker: Register(%q): the scheme is already registered", scheme))
+	case !taken || existing.builtin:
+		openers.byScheme[scheme] = added
 	}
-	openers.byScheme[scheme] = open
 }
 
 // Schemes lists the registered URL schemes, sorted.
@@ -86,18 +107,20 @@ func Open(ctx context.Context, rawURL string, opts ...Option) (*Client, error) {
 // OpenLocker is like [Open] but returns the backend itself, for programs that wrap it before
 // calling [New]. cfg.Dial and cfg.Logger may be nil, and cfg.URL is ignored.
 func OpenLocker(ctx context.Context, rawURL string, cfg Config) (Locker, error) {
-	u, warnings, err := lockurl.Parse(rawURL, Schemes())
+	openers.RLock()
+	registered := maps.Clone(openers.byScheme)
+	openers.RUnlock()
+	schemes := slices.Sorted(maps.Keys(registered))
+	foreign := slices.DeleteFunc(slices.Clone(schemes), func(s string) bool { return registered[s].builtin })
+	u, warnings, err := lockurl.Parse(rawURL, schemes, foreign...)
 	if err != nil {
 		return nil, &Error{Op: "open", Err: err}
 	}
-	openers.RLock()
-	open := openers.byScheme[u.Scheme]
-	openers.RUnlock()
 	cfg.URL = u
 	if cfg.Logger == nil {
 		cfg.Logger = slog.New(slog.DiscardHandler)
 	}
-	l, err := open(ctx, cfg)
+	l, err := registered[u.Scheme].open(ctx, cfg)
 	if err == nil && l == nil {
 		err = errors.New("the backend returned neither a Locker nor an error")
 	}

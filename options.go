@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"math"
 	"os"
 	"time"
 	"unicode/utf8"
@@ -23,6 +24,9 @@ type DoOption interface {
 	apply(*settings) error
 }
 
+// NoLimit is the longest duration. Pass it to [WithWait] or [WithMaxHold] to lift a Client's default.
+const NoLimit time.Duration = math.MaxInt64
+
 type settings struct {
 	ttl            time.Duration
 	heartbeat      time.Duration // 0: a third of the granted TTL
@@ -38,6 +42,8 @@ type settings struct {
 	margin         time.Duration // 0: only the allowance for clock drift
 	connectWait    time.Duration
 	permits        int
+	shared         bool
+	idle           bool // set by DoAll; see Lock.idle
 	logger         *slog.Logger
 	observer       Observer
 	compensate     func(context.Context, *LostError) error
@@ -89,6 +95,10 @@ func with[O DoOption](s *settings, opts []O) (*settings, error) {
 		return nil, fmt.Errorf("a warning %v before the deadline would fire at once with a TTL of %v: use a shorter duration", s.warnBefore, s.ttl)
 	case s.maxHold > 0 && s.minHold > s.maxHold:
 		return nil, fmt.Errorf("a minimum hold of %v is longer than the maximum hold of %v", s.minHold, s.maxHold)
+	case s.shared && s.permits > 1:
+		return nil, errors.New("WithShared cannot be combined with WithPermits: the number of readers is unlimited")
+	case s.shared && s.minHold > 0:
+		return nil, errors.New("WithShared cannot be combined with WithMinHold: a reader does not stop another from repeating its work")
 	}
 	return &changed, nil
 }
@@ -122,6 +132,17 @@ func positive(name string, d time.Duration, set func(*settings)) Option {
 	})
 }
 
+// nonNegative is like positive, but also accepts zero.
+func nonNegative(name string, d time.Duration, set func(*settings)) Option {
+	return option(func(s *settings) error {
+		if d < 0 {
+			return fmt.Errorf("%s(%v): the duration must not be negative", name, d)
+		}
+		set(s)
+		return nil
+	})
+}
+
 // WithTTL sets how long the server keeps a lock that is not renewed, from [MinTTL] to [MaxTTL]. The
 // default is 15 seconds. Locks are renewed automatically, so the TTL does not limit the work. It
 // determines how long other clients wait after a holder dies.
@@ -136,7 +157,8 @@ func WithTTL(ttl time.Duration) Option {
 }
 
 // WithHeartbeat sets the interval between renewals. The default is a third of the TTL, after
-// subtracting any margin set by [WithMargin].
+// subtracting any margin set by [WithMargin]. A Client with many locks renews each slightly earlier,
+// at random, to spread the requests.
 func WithHeartbeat(every time.Duration) Option {
 	return positive("WithHeartbeat", every, func(s *settings) { s.heartbeat, s.noHeartbeat = every, false })
 }
@@ -150,6 +172,9 @@ func WithoutHeartbeat() Option {
 // WithWait limits how long a call waits for a lock. It does not limit the work. During the wait,
 // errors that match [ErrUnavailable] are retried with backoff; other errors end the call at once.
 // Without WithWait, a call waits until its context is done or the backend returns an error.
+//
+// The duration must be greater than zero. With [NoLimit], the call waits and retries until its
+// context is done. To try once, use [WithNoWait].
 func WithWait(d time.Duration) Option {
 	return positive("WithWait", d, func(s *settings) { s.wait, s.noWait = d, false })
 }
@@ -174,19 +199,26 @@ func WithHolder(label string) Option {
 }
 
 // WithMargin ends a lock, and cancels its context, d before the server can expire it. Choose the time
-// that the work needs to stop. The default and minimum is 1% of the TTL plus 2 ms.
+// that the work needs to stop. The default and minimum is 1% of the TTL plus 2 ms, which
+// zero restores.
 //
 // Renewals must succeed within the TTL minus d, so the default heartbeat is a third of that.
 // The margin does not help if the lock is revoked before it expires.
 func WithMargin(d time.Duration) Option {
-	return positive("WithMargin", d, func(s *settings) { s.margin = d })
+	return nonNegative("WithMargin", d, func(s *settings) { s.margin = d })
 }
 
 // WithMaxHold stops renewing a lock d after it was granted, so that stuck work cannot hold it
 // forever. The lock is then lost with [ReasonMaxHold], and the server frees it when its last lease
-// expires.
+// expires. In [Client.DoAll], d counts from the start of the work. The duration must be greater than
+// zero; [NoLimit] lifts a Client's default.
 func WithMaxHold(d time.Duration) Option {
-	return positive("WithMaxHold", d, func(s *settings) { s.maxHold = d })
+	return positive("WithMaxHold", d, func(s *settings) {
+		s.maxHold = d
+		if d == NoLimit {
+			s.maxHold = 0
+		}
+	})
 }
 
 // WithWarning calls warn in its own goroutine when renewals are failing and the lock's deadline is
@@ -224,8 +256,9 @@ func WithLogger(l *slog.Logger) Option {
 // once after the work returns, even if the work succeeded.
 //
 // The function runs without the lock, and another holder may already be working. It should undo
-// only what was done under lost.Token. It does not run if the process dies, so recovery from a
-// crash needs the application's own records.
+// only what was done under lost.Token or, after [Client.DoAll], under [CompensationTokens].
+// It does not run if the process dies, and a guard may reject its token. Package job covers both
+// cases: it recovers under the next holder's lock.
 //
 // Its context has the values of Do's context, is not canceled with it, and times out after one
 // minute.

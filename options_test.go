@@ -30,9 +30,12 @@ func TestBadOptions(t *testing.T) {
 		{"a heartbeat every 8.908s", options(locker.WithHeartbeat(trust))},
 		{"a heartbeat every 2s is too slow for a TTL of 1s", options(locker.WithHeartbeat(2*time.Second), locker.WithTTL(time.Second))},
 		{"a heartbeat every 2s", options(locker.WithTTL(time.Second), locker.WithHeartbeat(2*time.Second))},
-		{"WithWait(0s)", options(locker.WithWait(0))},
 		{"WithWait(-1s)", options(locker.WithWait(-time.Second))},
-		{"WithMaxHold(0s)", options(locker.WithMaxHold(0))},
+		{"WithWait(0s): the duration must be greater than zero", options(locker.WithWait(0))},
+		{"WithMaxHold(0s): the duration must be greater than zero", options(locker.WithMaxHold(0))},
+		{"WithMaxHold(-1ns)", options(locker.WithMaxHold(-1))},
+		{"WithShared cannot be combined with WithPermits", options(locker.WithShared(), locker.WithPermits(2))},
+		{"WithShared cannot be combined with WithMinHold", options(locker.WithMinHold(time.Second), locker.WithShared())},
 		{"WithMinHold(-1h0m0s)", options(locker.WithMinHold(-time.Hour))},
 		{"a margin of 9s leaves no time", options(locker.WithMargin(ttl))},
 		{"a heartbeat every 5s", options(locker.WithMargin(5*time.Second), locker.WithHeartbeat(5*time.Second))},
@@ -161,5 +164,22 @@ func TestDefaults(t *testing.T) {
 		}
 		s.at(11 * time.Second)
 		equal(t, "extends", s.moments("extend"), seconds(5, 10))
+	})
+}
+
+func TestCallLiftsADefaultLimit(t *testing.T) {
+	bubble(t, func(t *testing.T) {
+		s, c := setup(t, locker.WithMaxHold(time.Second), locker.WithMinHold(time.Second), locker.WithNoWait())
+		matches(t, c.Lead(t.Context(), "k", func(ctx context.Context, _ *locker.Lock) error {
+			equal(t, "the term's result", sleep(ctx, time.Minute), nil)
+			return nil
+		}, locker.WithMaxHold(locker.NoLimit)), nil)
+		s.hold(t, time.Minute)
+		matches(t, c.Do(t.Context(), "k", noWork, locker.WithWait(locker.NoLimit), locker.WithMinHold(0)), nil)
+		equal(t, "locks left", len(s.store.Holdings()), 0)
+		s.hold(t, time.Minute)
+		matches(t, c.DoAll(t.Context(), []string{"a", "k"}, func(ctx context.Context, _ map[string]*locker.Lock) error {
+			return sleep(ctx, time.Minute)
+		}, locker.WithWait(locker.NoLimit), locker.WithMaxHold(locker.NoLimit)), nil)
 	})
 }

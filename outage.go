@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"math/rand/v2"
 	"net"
 	"sync"
 	"time"
@@ -48,6 +49,13 @@ func connect(ctx context.Context, rawURL string, s *settings) (Locker, error) {
 // pause waits before a retry. It returns false if ctx is done first.
 func pause(ctx context.Context, failures int) bool {
 	return sleep(ctx, backoff(minRetryDelay, maxRetryDelay, failures))
+}
+
+// backoff returns a delay that doubles with each failure from least to most, with 50% jitter so
+// that clients do not retry in step.
+func backoff(least, most time.Duration, failures int) time.Duration {
+	d := min(least<<min(failures, 8), most)
+	return d/2 + rand.N(d+1)
 }
 
 // sleep waits for d. It returns false if ctx is done first.

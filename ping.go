@@ -2,17 +2,23 @@ package locker
 
 import (
 	"context"
-	"crypto/rand"
 	"errors"
+	"math/rand/v2"
+	"strconv"
+)
+
+// All clients share pingKeys keys for Ping. A server may keep a record of each key that was ever
+// locked, so a new key for each call would fill it up.
+const (
+	pingPrefix = "locker-ping/"
+	pingKeys   = 16
 )
 
 // Ping reports whether the Client can acquire locks, for use in a readiness probe. It acquires and
-// releases a new key that starts with "locker-ping/", so it also fails on a server that is read-only
-// or full. It does not retry, and the [Observer] does not see it.
+// releases one of a few keys that start with "locker-ping/", so it also fails on a server that is
+// read-only or full. It does not retry a failure, and the [Observer] does not see it.
 func (c *Client) Ping(ctx context.Context) error {
-	d := c.defaults
-	s := &settings{ttl: d.ttl, noWait: true, holder: d.holder, releaseTimeout: d.releaseTimeout, logger: d.logger}
-	l, err := c.acquire(ctx, "locker-ping/"+rand.Text(), s)
+	l, err := c.acquirePingKey(ctx)
 	if err == nil {
 		released := make(chan error, 1)
 		go func() { released <- l.Release(ctx) }() // Release does not return when ctx is done
@@ -32,4 +38,19 @@ func (c *Client) Ping(ctx context.Context) error {
 		err = unavailable(err)
 	}
 	return &Error{Op: "ping", Backend: c.backend(), Err: markOutage(err)}
+}
+
+// acquirePingKey takes a shared key that no other Ping holds. An outage can leave all of them held
+// until they expire, so the last resort is a key of this Client's own.
+func (c *Client) acquirePingKey(ctx context.Context) (*Lock, error) {
+	d := c.defaults
+	s := settings{ttl: min(d.ttl, defaultTTL), holder: d.holder, releaseTimeout: d.releaseTimeout, logger: d.logger}
+	try := s
+	try.noWait = true
+	for _, i := range rand.Perm(pingKeys)[:3] {
+		if l, err := c.acquire(ctx, OpAcquire, pingPrefix+strconv.Itoa(i), &try); !errors.Is(err, ErrHeld) {
+			return l, err
+		}
+	}
+	return c.acquire(ctx, OpAcquire, c.pingKey, &s)
 }

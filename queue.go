@@ -6,34 +6,64 @@ import (
 	"sync"
 )
 
-// queue lets one goroutine of a Client at a time request or hold a key. That goroutine has the
-// key's turn. The others wait here in FIFO order, and put no load on the server.
+// queue limits the requests that a Client sends for one key. A goroutine that may send one has a
+// turn. The others wait here in FIFO order, and put no load on the server.
+//
+// An exclusive request has the only turn, and keeps it until its lock ends. Readers have turns
+// together, and only until they are granted. The writer behind them then waits at the server, where
+// it also stops the readers of other processes.
 type queue struct {
 	mu    sync.Mutex
-	lines map[string]*line // only keys whose turn is taken
+	lines map[string]*line // only keys that are requested or held
 }
 
+// maxReaderTurns is the most readers of one key that wait at the server.
+const maxReaderTurns = 16
+
 type line struct {
-	waiting list.List // of *place
-	holder  *Lock     // the lock that has the turn; nil until it is granted
+	waiting list.List          // of *place
+	turns   int                // how many are taken
+	shared  bool               // readers have them
+	holder  *Lock              // the exclusive lock that has the turn; nil until it is granted
+	readers map[*Lock]struct{} // those that have been granted
 }
 
 type place struct {
 	called chan struct{} // closed when the wait is over
-	turn   bool          // the waiter received the turn; false after disperse
+	shared bool
+	turn   bool // the waiter received a turn; false after disperse
 }
 
-// take waits for the key's turn or until ctx is done. After disperse it returns false and no error,
-// and the caller proceeds without the turn.
-func (q *queue) take(ctx context.Context, key string) (turn bool, err error) {
+// enter takes a turn if one is free.
+func (l *line) enter(shared bool) bool {
+	if l.turns > 0 && (!shared || !l.shared || l.turns == maxReaderTurns) {
+		return false
+	}
+	l.turns++
+	l.shared = shared
+	return true
+}
+
+// anyHolder returns a lock of this Client that holds the key, or nil.
+func (l *line) anyHolder() *Lock {
+	if l.holder == nil {
+		for reader := range l.readers {
+			return reader
+		}
+	}
+	return l.holder
+}
+
+// take waits for a turn or until ctx is done. After disperse it returns false and no error, and the
+// caller proceeds without a turn.
+func (q *queue) take(ctx context.Context, key string, shared bool) (turn bool, err error) {
 	q.mu.Lock()
-	l, taken := q.lines[key]
-	if !taken {
-		q.begin(key)
+	l := q.line(key)
+	if l.waiting.Len() == 0 && l.enter(shared) {
 		q.mu.Unlock()
 		return true, nil
 	}
-	p := &place{called: make(chan struct{})}
+	p := &place{called: make(chan struct{}), shared: shared}
 	element := l.waiting.PushBack(p)
 	q.mu.Unlock()
 
@@ -47,76 +77,118 @@ func (q *queue) take(ctx context.Context, key string) (turn bool, err error) {
 	select {
 	case <-p.called:
 		if p.turn { // the turn arrived together with the cancellation
-			q.passLocked(key)
+			l.turns--
+			q.advance(key, l)
 		}
 	default:
 		l.waiting.Remove(element)
+		q.advance(key, l) // readers may have waited only for this writer
 	}
 	return false, ctx.Err()
 }
 
-// try takes the key's turn if it is free. Otherwise it returns the lock that has the turn, or nil
-// if that request is still pending.
-func (q *queue) try(key string) (taken bool, holder *Lock) {
+// try takes a turn if one is free. Otherwise it returns a lock that excludes the request, or nil if
+// only the server can tell.
+func (q *queue) try(key string, shared bool) (taken bool, holder *Lock) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
-	if l, ok := q.lines[key]; ok {
-		return false, l.holder
+	l := q.line(key)
+	if holder = l.anyHolder(); holder != nil && (!shared || l.turns > 0 && !l.shared) {
+		return false, holder
 	}
-	q.begin(key)
-	return true, nil
+	return l.waiting.Len() == 0 && l.enter(shared), nil
 }
 
-func (q *queue) begin(key string) {
-	if q.lines == nil {
-		q.lines = make(map[string]*line)
+// line returns the key's line, and creates it if necessary. The caller holds q.mu.
+func (q *queue) line(key string) *line {
+	l := q.lines[key]
+	if l == nil {
+		if q.lines == nil {
+			q.lines = make(map[string]*line)
+		}
+		l = new(line)
+		q.lines[key] = l
 	}
-	q.lines[key] = new(line)
+	return l
 }
 
-// hold records that l has its key's turn.
-func (q *queue) hold(l *Lock) {
+// hold records that a request with a turn has been granted. The lock must call leave when it ends.
+func (q *queue) hold(lock *Lock) {
 	q.mu.Lock()
-	q.lines[l.lease.Key].holder = l
-	q.mu.Unlock()
+	defer q.mu.Unlock()
+	l := q.lines[lock.Key()]
+	if !lock.Shared() {
+		l.holder = lock
+		return
+	}
+	if l.readers == nil {
+		l.readers = make(map[*Lock]struct{})
+	}
+	l.readers[lock] = struct{}{}
+	l.turns--
+	q.advance(lock.Key(), l)
 }
 
-// holderOf returns the lock that has the key's turn, or nil.
+// leave undoes hold.
+func (q *queue) leave(lock *Lock) {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	l := q.lines[lock.Key()]
+	if lock.Shared() {
+		delete(l.readers, lock)
+	} else {
+		l.holder, l.turns = nil, 0
+	}
+	q.advance(lock.Key(), l)
+}
+
+// holderOf returns a lock of this Client that holds the key, or nil.
 func (q *queue) holderOf(key string) *Lock {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	if l, ok := q.lines[key]; ok {
-		return l.holder
+		return l.anyHolder()
 	}
 	return nil
 }
 
-// pass hands the turn to the next waiter.
+// inUse reports whether this Client holds or has requested the key.
+func (q *queue) inUse(key string) bool {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	return q.lines[key] != nil
+}
+
+// pass gives up a turn that has no lock.
 func (q *queue) pass(key string) {
 	q.mu.Lock()
-	q.passLocked(key)
-	q.mu.Unlock()
-}
-
-func (q *queue) passLocked(key string) {
+	defer q.mu.Unlock()
 	l := q.lines[key]
-	l.holder = nil
-	if first := l.waiting.Front(); first != nil {
-		p := l.waiting.Remove(first).(*place)
-		p.turn = true
-		close(p.called)
-		return
-	}
-	delete(q.lines, key)
+	l.turns--
+	q.advance(key, l)
 }
 
-// disperse gives up the turn and wakes all waiters. It is used when the server hangs, so that they
-// time out in parallel instead of one after another.
+// disperse is like pass, but wakes all waiters. It is used when the server hangs, so that they time
+// out in parallel instead of one after another.
 func (q *queue) disperse(key string) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
-	for p := q.lines[key].waiting.Front(); p != nil; p = p.Next() {
-		close(p.Value.(*place).called)
+	l := q.lines[key]
+	for l.waiting.Len() > 0 {
+		close(l.waiting.Remove(l.waiting.Front()).(*place).called)
 	}
-	delete(q.lines, key)
+	l.turns--
+	q.advance(key, l)
+}
+
+// advance hands out the free turns, and forgets a line that is unused. The caller holds q.mu.
+func (q *queue) advance(key string, l *line) {
+	for first := l.waiting.Front(); first != nil && l.enter(first.Value.(*place).shared); first = l.waiting.Front() {
+		p := l.waiting.Remove(first).(*place)
+		p.turn = true
+		close(p.called)
+	}
+	if l.turns == 0 && len(l.readers) == 0 {
+		delete(q.lines, key)
+	}
 }

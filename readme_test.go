@@ -12,9 +12,9 @@ import (
 func TestSnippets(t *testing.T) {
 	indent := regexp.MustCompile(`(?m)^\t+`)
 	goBlock := regexp.MustCompile("(?s)```go(\n.*?)```")
-	examples := indent.ReplaceAllString(readFiles(t, "example*_test.go", "*/example_test.go", "examples/*/main.go"), "")
+	examples := indent.ReplaceAllString(readFiles(t, "example*_test.go", "*/example*_test.go", "examples/*/main.go", "examples/recipes/*.go"), "")
 
-	for _, page := range []string{"README.md", "docs/guide.md", "docs/services.md", "docs/migrating.md"} {
+	for _, page := range []string{"README.md", "docs/guide.md", "docs/services.md", "docs/jobs.md", "docs/migrating.md", "docs/kubernetes.md"} {
 		blocks := goBlock.FindAllStringSubmatch(readFiles(t, page), -1)
 		if len(blocks) == 0 {
 			t.Errorf("%s: found no Go code", page)

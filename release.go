@@ -14,21 +14,22 @@ import (
 // lost earlier. After any other error the outcome is unknown: the lock is no longer renewed, and
 // expires with its TTL. A second call returns the same result. Once Release has returned nil, the
 // Client sends no more requests for the lock, except those of a minimum hold.
-func (l *Lock) Release(ctx context.Context) error { return l.release(ctx, l.settings.minHold) }
+func (l *Lock) Release(ctx context.Context) error { return l.release(ctx, l.settings.minHold, nil) }
 
 // discard releases a lock under which no work has run, ignoring the minimum hold.
 func (l *Lock) discard(ctx context.Context) {
-	_ = l.release(ctx, 0) // on failure the lock expires
+	_ = l.release(ctx, 0, nil) // on failure the lock expires
 }
 
-func (l *Lock) release(ctx context.Context, minHold time.Duration) error {
+// release implements Release. Work is the result of the work, for the observer.
+func (l *Lock) release(ctx context.Context, minHold time.Duration, work error) error {
 	l.mu.Lock()
 	now := l.client.clock.Now()
 	end := l.check(now)
 	switch {
 	case end == nil:
 		l.end = ErrReleased
-		l.cancel(ErrReleased) // ends renewals too
+		l.cancel(ErrReleased)
 		l.timer.Stop()
 		l.released = make(chan struct{})
 		l.client.work.Add(1) // Close waits for the observer too
@@ -36,7 +37,7 @@ func (l *Lock) release(ctx context.Context, minHold time.Duration) error {
 		l.mu.Unlock()
 		l.answer = l.giveUp(ctx, minHold)
 		close(l.released)
-		l.reportEnd(l.answer, now.Mono)
+		l.reportEnd(l.answer, work, now.Mono)
 		return l.answer
 	case l.released != nil:
 		l.mu.Unlock()
@@ -55,7 +56,9 @@ func (l *Lock) giveUp(ctx context.Context, minHold time.Duration) error {
 	bounded := within(context.WithoutCancel(ctx), nil, l.settings.releaseTimeout)
 	defer bounded.end()
 	if err := l.quiet(bounded); err != nil {
-		l.client.work.Go(l.cleanUp)
+		l.mu.Lock()
+		l.cleanUp()
+		l.mu.Unlock()
 		return &Error{Op: "release", Key: l.lease.Key, Backend: l.client.backend(), Err: err}
 	}
 	if minHold > 0 && l.keepFor(bounded, minHold) {
@@ -87,18 +90,12 @@ func (l *Lock) releaseAnswer(err error) error {
 	return &LostError{Key: l.lease.Key, Token: l.lease.Token, Reason: ReasonTaken}
 }
 
-// quiet waits for renewals in flight to return. Their context has already been canceled.
+// quiet ends the lock's renewals and waits for those in flight to return.
 func (l *Lock) quiet(ctx context.Context) error {
-	l.mu.Lock()
-	if l.tries == 0 {
-		l.mu.Unlock()
+	idle := l.client.renewer.Remove(&l.entry)
+	if idle == nil {
 		return nil
 	}
-	if l.idle == nil {
-		l.idle = make(chan struct{})
-	}
-	idle := l.idle
-	l.mu.Unlock()
 	select {
 	case <-idle:
 		return nil
@@ -107,10 +104,13 @@ func (l *Lock) quiet(ctx context.Context) error {
 	}
 }
 
-// cleanUp releases an ended lock at the server.
+// cleanUp releases an ended lock at the server, in the background. The caller holds l.mu.
 func (l *Lock) cleanUp() {
-	ctx, cancel := context.WithTimeout(context.WithoutCancel(l.ctx), l.settings.releaseTimeout)
-	defer cancel()
+	class := cleanupClass{shard: l.shard, expired: !l.stray && !time.Now().Before(l.expiry())}
+	l.client.cleanups.add(l.ctx, class, l.settings.releaseTimeout, l.releaseEnded)
+}
+
+func (l *Lock) releaseEnded(ctx context.Context) {
 	err := l.quiet(ctx)
 	if err == nil {
 		err = l.client.release(ctx, l.lease, l.settings)
@@ -129,6 +129,9 @@ func (l *Lock) gone() {
 	l.mu.Lock()
 	l.passTurn()
 	l.mu.Unlock()
+	if l.settings.permits > 1 {
+		l.client.semaphores.released(l)
+	}
 	l.client.drop(l)
 }
 
@@ -136,8 +139,12 @@ func (l *Lock) gone() {
 // only on the first attempt. On a retry, it is taken to mean that an earlier attempt succeeded.
 func (c *Client) release(ctx context.Context, lease Lease, s *settings) error {
 	over, _ := ctx.Deadline()
+	values := context.WithoutCancel(ctx) // a call with one deadline costs less than one with two
 	for try := 0; ; try++ {
-		call := within(ctx, nil, s.releaseTimeout/3)
+		call := within(values, nil, s.releaseTimeout/3)
+		if over.Before(call.deadline) {
+			call.deadline = over
+		}
 		err := c.locker.Release(call, lease)
 		call.end()
 		switch {

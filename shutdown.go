@@ -36,7 +36,7 @@ func (c *Client) Shutdown(ctx context.Context) error {
 		return err
 	case <-ctx.Done():
 		for _, l := range locks {
-			l.interrupt()
+			l.cancel(ErrClosed) // renewals continue
 		}
 		return ctx.Err()
 	}
@@ -44,8 +44,8 @@ func (c *Client) Shutdown(ctx context.Context) error {
 
 // Close ends waits with ErrClosed, ends held locks with ReasonClosed, and releases them at once, even
 // if their work is still running. Use [Client.Shutdown] to let the work finish. A running Do loses its
-// lock and runs its compensation, for which Close does not wait. For a lock in its minimum hold, see
-// [WithMinHold].
+// lock and runs its compensation, for which Close does not wait. Locks that it cannot release within
+// the release timeout are left to expire. For a lock in its minimum hold, see [WithMinHold].
 //
 // Close waits for the Client's goroutines and callbacks, so a callback must not call it. It closes the
 // Locker only if Open created it. A second Close waits for the first and returns nil.
@@ -61,6 +61,7 @@ func (c *Client) Close() error {
 		l.close()
 	}
 	c.work.Wait()
+	c.renewer.Stop()
 	if c.owned {
 		return c.locker.Close()
 	}
@@ -72,17 +73,8 @@ func (c *Client) refuse() []*Lock {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.cancel(ErrClosed)
+	c.cleanups.close()
 	return slices.Collect(maps.Keys(c.locks))
-}
-
-// interrupt cancels the lock's context and moves its renewals to a context of their own.
-func (l *Lock) interrupt() {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	if l.ctx.Err() == nil {
-		l.cancel(ErrClosed)
-		l.renewals, l.cancel = context.WithCancelCause(context.WithoutCancel(l.ctx))
-	}
 }
 
 // close ends the lock because the Client is closing.

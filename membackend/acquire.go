@@ -33,22 +33,22 @@ func (b *Backend) Acquire(ctx context.Context, req locker.Request) (locker.Lease
 	return locker.Lease{}, failed("acquire", req.Key, cmp.Or(b.store.release(locker.Lease{Key: req.Key, ID: req.ID}), err))
 }
 
-// enter grants the key to req if it is free, and queues req otherwise. It is idempotent by req.ID.
+// enter grants the key to req if it can, and queues req otherwise. It is idempotent by req.ID.
 func (s *Store) enter(req locker.Request) (lease locker.Lease, queued *waiter, err error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	k := s.live(req.Key)
-	switch {
+	switch g := k.holder(req.ID); {
 	case s.down:
 		return lease, nil, locker.ErrUnavailable
 	case s.finished.Has(req.ID):
 		return lease, nil, errors.New("this request was withdrawn")
-	case k == nil:
+	case g != nil:
+		return g.lease, nil, nil
+	case k == nil || len(k.waiting) == 0 && k.admits(req):
 		return s.grant(req), nil, nil
-	case k.holder.lease.ID == req.ID:
-		return k.holder.lease, nil, nil
 	case req.NoWait:
-		return lease, nil, k.holder.heldError()
+		return lease, nil, k.holders[0].heldError()
 	}
 	for _, w := range k.waiting {
 		if w.req.ID == req.ID {

@@ -65,27 +65,30 @@ func (s *Store) holding(name string) locker.Holding {
 	if k == nil {
 		return locker.Holding{Key: name}
 	}
-	g := k.holder
-	return locker.Holding{
+	g := k.holders[0]
+	h := locker.Holding{
 		Key: name, ID: g.lease.ID, Holder: g.lease.Holder, Token: g.lease.Token,
 		Since: g.since, Remaining: time.Until(g.until), Waiters: len(k.waiting),
 	}
+	if g.shared {
+		h.Readers = len(k.holders)
+	}
+	return h
 }
 
-// evict revokes a key's lock, notifies the holder, and reports whether it did. If token is not
-// zero, it revokes only the grant with that token.
+// evict revokes a key's grants, notifies their holders, and reports whether there were any. If
+// token is not zero, it revokes only the grant with that token.
 func (s *Store) evict(name string, token uint64) bool {
+	var ended []*grant
 	s.mu.Lock()
-	k := s.live(name)
-	if k == nil || token != 0 && k.holder.lease.Token != token {
-		s.mu.Unlock()
-		return false
+	if k := s.live(name); k != nil {
+		ended = s.free(name, k, func(g *grant) bool { return token == 0 || g.lease.Token == token })
 	}
-	lost := k.holder.lost
-	s.free(name, k)
 	s.mu.Unlock()
-	if lost != nil {
-		lost(locker.ReasonTaken)
+	for _, g := range ended {
+		if g.lost != nil {
+			g.lost(locker.ReasonTaken)
+		}
 	}
-	return true
+	return len(ended) > 0
 }

@@ -37,7 +37,7 @@ func (b *Backend) Store() *Store { return b.store }
 func (b *Backend) Capabilities() locker.Capabilities {
 	return locker.Capabilities{
 		Backend: "memory", MinTTL: locker.MinTTL, Granularity: 1,
-		Fair: true, Notifies: true, ReportsLoss: true, Labels: true,
+		Fair: true, Notifies: true, ReportsLoss: true, Labels: true, Shared: true,
 		Fencing: locker.FencingVolatile,
 	}
 }

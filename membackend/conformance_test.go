@@ -13,7 +13,7 @@ import (
 )
 
 // quickChecks are the checks that run with -short. They do not wait for leases to expire.
-const quickChecks = `^(exclusive.*|tokens-increase|held-is-known|handover|break|list|no-leftovers)$`
+const quickChecks = `^(exclusive.*|tokens-increase|held-is-known|handover|break|list|readers-(exclusion|release|queue|inspect|break)|no-leftovers)$`
 
 // TestConformance has no child processes and no server to restart, because a Store lives in one
 // process. The conformance package's own tests run those checks on a Store behind a server.
@@ -21,7 +21,9 @@ func TestConformance(t *testing.T) {
 	t.Parallel()
 	store := membackend.NewStore()
 	conformance.Run(servertest.Short(t, quickChecks), conformance.Harness{
-		TTL: time.Second,
+		StrictLoad: true,
+		Records:    true,
+		TTL:        time.Second,
 		Open: func(_ context.Context, net *conformance.Network) (locker.Locker, error) {
 			return net.Wrap(store.Locker()), nil
 		},

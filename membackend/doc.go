@@ -3,7 +3,8 @@
 // bubbles.
 //
 // A [Store] plays the server, and a [Backend] one client's connection to it. Backends that share a
-// Store exclude each other as separate processes would. Waiters are served in FIFO order.
+// Store exclude each other as separate processes would. Waiters are served in FIFO order, and
+// consecutive readers are admitted together.
 //
 // # URLs
 //

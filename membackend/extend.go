@@ -24,11 +24,10 @@ func (b *Backend) Extend(ctx context.Context, lease locker.Lease) (locker.Lease,
 func (s *Store) extend(lease locker.Lease) (locker.Lease, error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	k := s.live(lease.Key)
-	if k == nil || k.holder.lease.ID != lease.ID {
+	g := s.live(lease.Key).holder(lease.ID)
+	if g == nil {
 		return lease, locker.ErrLost
 	}
-	g := k.holder
 	g.lease.Start, g.lease.TTL = time.Now(), lease.TTL
 	g.until = g.lease.Start.Add(lease.TTL)
 	g.expiry.Reset(lease.TTL)

@@ -3,26 +3,31 @@ package membackend
 import "github.com/locker/locker"
 
 // Expire revokes a lock as an operator would, and reports whether the key was held. Despite the name,
-// the holder sees [locker.ReasonTaken]. Use [Store.Lose] to choose the reason.
+// the holder sees [locker.ReasonTaken]. Use [Store.Lose] to choose the reason. If readers hold the
+// key, they all lose it.
 func (s *Store) Expire(key string) bool { return s.evict(key, 0) }
 
-// Lose ends a lock for the given reason, and reports whether the key was held.
-// The holder is notified before the key passes to a waiter.
+// Lose ends a lock for the given reason, and reports whether the key was held. If readers hold the
+// key, they all lose it. The holders are notified before the key passes to a waiter.
 func (s *Store) Lose(key string, reason locker.Reason) bool {
+	var holders []grant
 	s.mu.Lock()
-	k := s.live(key)
-	if k == nil {
-		s.mu.Unlock()
-		return false
+	if k := s.live(key); k != nil {
+		for _, g := range k.holders {
+			holders = append(holders, *g)
+			g.lost = nil
+		}
 	}
-	token, lost := k.holder.lease.Token, k.holder.lost
-	k.holder.lost = nil
 	s.mu.Unlock()
-	if lost != nil {
-		lost(reason)
+	for _, g := range holders {
+		if g.lost != nil {
+			g.lost(reason)
+		}
 	}
-	s.evict(key, token)
-	return true
+	for _, g := range holders {
+		s.evict(key, g.lease.Token)
+	}
+	return len(holders) > 0
 }
 
 // SetAvailable starts or ends an outage. During an outage every call, including a wait in progress,

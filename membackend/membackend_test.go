@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/locker/locker"
+	"github.com/locker/locker/internal/servertest"
 	"github.com/locker/locker/membackend"
 )
 
@@ -19,14 +20,7 @@ func request(id string) locker.Request {
 	return locker.Request{Key: "k", ID: id, TTL: ttl, Holder: id}
 }
 
-func acquire(t *testing.T, l locker.Locker, req locker.Request) locker.Lease {
-	t.Helper()
-	lease, err := l.Acquire(t.Context(), req)
-	if err != nil {
-		t.Fatalf("acquire by %s: %v", req.ID, err)
-	}
-	return lease
-}
+var acquire = servertest.Acquire
 
 // start makes a request that waits, and returns when it does.
 func start(t *testing.T, l locker.Locker, req locker.Request) (answers <-chan error) {

@@ -16,15 +16,15 @@ func (b *Backend) Release(ctx context.Context, lease locker.Lease) error {
 	return failed("release", lease.Key, b.store.release(lease))
 }
 
-// release frees the key if lease.ID holds it, and otherwise removes that request from the queue.
+// release ends the grant with lease.ID, and otherwise removes that request from the queue.
 func (s *Store) release(lease locker.Lease) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	cleanUp := lease.Token == 0
 	if k := s.live(lease.Key); k != nil {
-		if k.holder.lease.ID == lease.ID {
+		if k.holder(lease.ID) != nil {
 			s.finished.Add(lease.ID)
-			s.free(lease.Key, k)
+			s.free(lease.Key, k, func(g *grant) bool { return g.lease.ID == lease.ID })
 			return nil
 		}
 		k.waiting = slices.DeleteFunc(k.waiting, func(w *waiter) bool {
@@ -34,6 +34,7 @@ func (s *Store) release(lease locker.Lease) error {
 			}
 			return withdrawn
 		})
+		s.handOff(lease.Key, k) // readers may have waited behind a withdrawn writer
 	}
 	switch {
 	case cleanUp:

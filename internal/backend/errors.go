@@ -40,3 +40,10 @@ func Unavailable(err error) error {
 	}
 	return fmt.Errorf("%w: %w", locker.ErrUnavailable, err)
 }
+
+// Refused returns an error with err's message that also matches [locker.ErrRefused].
+func Refused(err error) error { return refusal{err} }
+
+type refusal struct{ error }
+
+func (r refusal) Unwrap() []error { return []error{r.error, locker.ErrRefused} }

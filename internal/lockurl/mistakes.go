@@ -18,19 +18,24 @@ var (
 	errTrailingSpace   = errors.New("the URL's prefix or directory ends in a space or a comment: " +
 		"remove it in all processes at once, or write a space as %20 and # as %23")
 
-	mysqlHost    = regexp.MustCompile(`(?:^//|@)` + mysqlAddress + `[^@]*$`)
-	secondScheme = regexp.MustCompile(`(?:^//|[@,;\s])[A-Za-z][\w+]*://`)
-	hostSetting  = regexp.MustCompile(`^[^/]*=`)
-	passwordPair = regexp.MustCompile(`(?i)(?:password|pwd)=`)
-	hostInPath   = regexp.MustCompile(`^/[^/]+:\d+(?:/|$)`)
-	localhost    = regexp.MustCompile(`^(?:localhost|127\.0\.0\.1)(?::(\d+))?/?$`)
+	mysqlHost = regexp.MustCompile(`(?:^//|@)` + mysqlAddress + `[^@]*$`)
+	// A prefix may contain a URL, so past the hosts only the URL of a lock server counts.
+	secondScheme = regexp.MustCompile(`^//(?:[^/?]*[@,;\s])?[A-Za-z][\w+]*://|` +
+		`[@,;\s](?:` + serverScheme + `//|https?://[^/]*:\d)`)
+	hostSetting = regexp.MustCompile(`^[^/]*=`)
+	// strayPassword does not match within a name, such as "reset-password=1" or "/etc/pwd=1".
+	strayPassword = regexp.MustCompile(`(?i)(?:[?&,;+:\s]|%20)\w*(?:password|pwd)=`)
+	onlyPassword  = regexp.MustCompile(`(?i)^[\w.]*(?:password|pwd)=`)
+	hostInPath    = regexp.MustCompile(`^/[^/]+:\d+(?:/|$)`)
+	localhost     = regexp.MustCompile(`^(?:localhost|127\.0\.0\.1)(?::(\d+))?/?$`)
 )
 
 // checkMisplaced refuses parts in the wrong place. It reads the text after the scheme before
 // unescaping, so that any name can still be written with escapes.
-func checkMisplaced(scheme, rest string) error {
+func (b backend) checkMisplaced(scheme, rest string) error {
 	afterUser := strings.TrimPrefix(rest[strings.LastIndex(rest, "@")+1:], "//")
 	location, query, _ := strings.Cut(afterUser, "?")
+	_, path, _ := strings.Cut(location, "/")
 	switch {
 	case mysqlHost.MatchString(rest):
 		return errMySQLDSN
@@ -40,12 +45,14 @@ func checkMisplaced(scheme, rest string) error {
 		return nil // parseSyntax reports the stray "@"
 	case hostSetting.MatchString(location):
 		return errors.New("the URL has a parameter among its hosts: start the parameters with ?")
-	case passwordPair.MatchString(location):
+	case strayPassword.MatchString(path),
+		b.pkg != "etcdbackend" && onlyPassword.MatchString(path): // an etcd prefix can be any text
 		return errParameterInPath
 	}
 	for param := range strings.SplitSeq(query, "&") {
 		name, value, _ := strings.Cut(param, "=")
-		if passwordPair.MatchString(value) && !strings.Contains(name, "password") && name != "prefix" {
+		misplaced := strayPassword.MatchString(value) || onlyPassword.MatchString(value)
+		if misplaced && !strings.Contains(name, "password") && name != "prefix" {
 			return errors.New("the URL has a password inside another parameter: separate them with &")
 		}
 	}

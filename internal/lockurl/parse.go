@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"net/url"
 	"regexp"
+	"slices"
 	"strings"
 	"unicode"
 )
@@ -15,7 +16,10 @@ const MaxLength = 64 << 10
 
 // Parse parses a URL or a PostgreSQL keyword DSN. The scheme of the result is one of registered,
 // and its host may be a comma-separated list. The warnings describe probable mistakes.
-func Parse(raw string, registered []string) (u *url.URL, warnings []string, err error) {
+//
+// foreign lists the registered schemes whose backend is not this module's. Only the syntax of their
+// URLs is checked.
+func Parse(raw string, registered []string, foreign ...string) (u *url.URL, warnings []string, err error) {
 	if len(raw) > MaxLength {
 		return nil, nil, fmt.Errorf("the URL has %d bytes; the limit is %d", len(raw), MaxLength)
 	}
@@ -28,6 +32,9 @@ func Parse(raw string, registered []string) (u *url.URL, warnings []string, err 
 		return nil, nil, err
 	}
 	b, builtin := backends[scheme]
+	if slices.Contains(foreign, scheme) {
+		b, builtin = backend{}, false
+	}
 	if literal, ok := parseUntrimmed(raw, text, scheme); ok {
 		if !builtin { // only the backend knows whether the ending matters
 			return literal, []string{"the URL ends in a space or a comment, which the backend may use"}, nil
@@ -39,11 +46,11 @@ func Parse(raw string, registered []string) (u *url.URL, warnings []string, err 
 			"remove it, or write a space that belongs to the URL as %20")
 	}
 	if b.network {
-		if err := checkMisplaced(scheme, rest); err != nil {
+		if err := b.checkMisplaced(scheme, rest); err != nil {
 			return nil, nil, err
 		}
 	}
-	if path, _, _ := strings.Cut(rest, "?"); scheme == "redis+unix" && passwordPair.MatchString(path) {
+	if path, _, _ := strings.Cut(rest, "?"); builtin && scheme == "redis+unix" && strayPassword.MatchString(path) {
 		return nil, nil, errParameterInPath
 	}
 	if u, err = parseSyntax(scheme, rest); err != nil {

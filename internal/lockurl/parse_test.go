@@ -22,6 +22,14 @@ var accepted = []struct{ raw, want, warning string }{
 	{"file:///home/a@corp", "file:///home/a%40corp", ""},
 	{"etcd://h/app%20", "etcd://h/app%20", ""},
 	{"redis://u:a@tcp(,password=@h", "redis://u:a%40tcp%28,password=@h", ""},
+	{"etcd://h/reset-password=1", "etcd://h/reset-password=1", ""},
+	{"etcd://h/password=1/pwd=2", "etcd://h/password=1/pwd=2", ""},
+	{"postgres://h/reset-password=1", "postgres://h/reset-password=1", ""},
+	{"redis+unix:///run/pwd=1/r.sock", "redis+unix:///run/pwd=1/r.sock", ""},
+	{"redis://h?ca=/etc/pwd=1/ca.pem", "redis://h?ca=/etc/pwd=1/ca.pem", ""},
+	{"postgres://h/db?application_name=reset-password=1", "postgres://h/db?application_name=reset-password=1", ""},
+	{"redis://h?prefix=shop,https://example.com/", "redis://h?prefix=shop,https://example.com/", ""},
+	{"etcd://h/shop,s3://bucket", "etcd://h/shop,s3://bucket", "separator"},
 
 	{"unix:///r.sock?db=1", "redis+unix:///r.sock?db=1", ""},
 	{"postgresql+psycopg_async://h/db", "postgresql://h/db", ""},
@@ -104,6 +112,13 @@ var refused = []struct{ raw, cause string }{
 	{"postgres:u:s3cret@h/db", "missing //"},
 	{"etcd://http://h", "second scheme"},
 	{"etcd://h/app, etcd://h/app", "second scheme"},
+	{"etcd://h/app,http://h2:2379/app", "second scheme"},
+	{"etcd://h1,grpc://h2", "second scheme"},
+	{"redis://h?prefix=a,redis://h2?prefix=a", "second scheme"},
+	{"postgres://h/password=s3cret", "in its path"},
+	{"postgres://h/db%20sslpassword=s3cret", "in its path"},
+	{"postgres://h?user=u+password=s3cret", "inside another parameter"},
+	{"postgres://h?user=upassword=s3cret", "inside another parameter"},
 	{"redis://h:1,password=s3cret", "among its hosts"},
 	{"postgres://h/db;Password=s3cret", "in its path"},
 	{"postgres://h?user=u?password=s3cret", "inside another parameter"},
@@ -147,6 +162,15 @@ func TestRegisteredSchemeWins(t *testing.T) {
 		u, _, err := lockurl.Parse(scheme+"://h", append([]string{scheme}, schemes...))
 		if err != nil || u.Scheme != scheme {
 			t.Errorf("%s: got %v, %v", scheme, u, err)
+		}
+	}
+}
+
+// A program's backend gets its URLs unchecked, even under a scheme that this module has too.
+func TestForeignScheme(t *testing.T) {
+	for _, raw := range []string{"mysql:locks", "mysql://a=b/c,mysql://d", "redis://h?prefix=a "} {
+		if u, _, err := lockurl.Parse(raw, schemes, "mysql", "redis"); err != nil || u.String() != raw {
+			t.Errorf("Parse(%q) = %v, %v", raw, u, err)
 		}
 	}
 }

@@ -36,6 +36,8 @@ var backends = map[string]backend{
 	"postgresql+table": {"sqlbackend/postgres", true, "5432"},
 	"mysql":            {"sqlbackend/mysql", true, "3306"},
 	"mariadb":          {"sqlbackend/mysql", true, "3306"},
+	"kubernetes":       {"kubebackend", true, ""},
+	"s3":               {"s3backend", false, ""},
 	"file":             {"filebackend", false, ""},
 	"mem":              {"membackend", false, ""},
 }
@@ -59,6 +61,16 @@ func resolveAlias(scheme string) string {
 		return base
 	}
 	return scheme
+}
+
+// Reserved reports whether scheme was in the first release, so that no program has ever been able to
+// register it next to this module's backend. Programs may already use any other scheme for their own
+// backends, so this list never grows.
+func Reserved(scheme string) bool {
+	return slices.Contains([]string{
+		"redis", "rediss", "redis+unix", "redis+sentinel", "rediss+sentinel", "redis+cluster",
+		"rediss+cluster", "redlock", "redlocks", "etcd", "etcds", "postgres", "postgresql", "file", "mem",
+	}, scheme)
 }
 
 var schemeSyntax = regexp.MustCompile(`^[a-z][a-z0-9+.-]*$`)

@@ -20,13 +20,14 @@ import (
 	"github.com/locker/locker/internal/backend/urlparam"
 )
 
-// ignored lists parameters of libpq and Prisma that pgx would send to the server as settings.
-// None of them affects locks.
-var ignored = []string{
-	"keepalives", "keepalives_idle", "keepalives_interval", "keepalives_count",
-	"fallback_application_name", "sslcompression",
-	"schema", "pgbouncer", "connection_limit", "pool_timeout",
-}
+// ignored lists parameters of other clients that pgx would send to the server as settings.
+// None of them selects a server, a lock or a level of security.
+var ignored = strings.Fields(`
+	keepalives keepalives_idle keepalives_interval keepalives_count
+	fallback_application_name sslcompression
+	schema pgbouncer timeout schema_search_path min_messages currentSchema
+	prepared_statement_cache_size prepare_threshold
+	ApplicationName prepareThreshold reWriteBatchedInserts stringtype loginTimeout`)
 
 // Config parses the backend's own parameters, leaves the rest of the URL to pgx, and applies cfg.Dial.
 func Config(cfg locker.Config, own urlparam.Set) (*pgx.ConnConfig, error) {
@@ -48,9 +49,9 @@ func Config(cfg locker.Config, own urlparam.Set) (*pgx.ConnConfig, error) {
 	if err != nil {
 		return nil, fmt.Errorf("invalid connection settings: %w", err)
 	}
-	for _, param := range ignored {
-		delete(config.ConnConfig.RuntimeParams, param)
-	}
+	maps.DeleteFunc(config.ConnConfig.RuntimeParams, func(name, _ string) bool {
+		return slices.Contains(ignored, name) || urlparam.IsFramework(name)
+	})
 	if cfg.Dial != nil {
 		config.ConnConfig.DialFunc = cfg.Dial
 		config.ConnConfig.LookupFunc = func(_ context.Context, host string) ([]string, error) {
@@ -71,8 +72,8 @@ func checkGSSEncMode(mode string) error {
 // connString rebuilds the URL for pgx, with the given parameters.
 func connString(u *url.URL, params url.Values) (string, error) {
 	database := strings.Trim(u.Path, "/")
-	if _, tail, _ := strings.Cut(u.EscapedPath(), "&"); strings.Contains(tail, "=") {
-		return "", errors.New("the database name contains a parameter: start the parameters with ?")
+	if strings.Contains(database, "&ssl") { // the server would see the password without the TLS that was meant
+		return "", errors.New("the database's name contains a TLS parameter: start the parameters with ?")
 	}
 	if _, err := strconv.Atoi(params.Get("connect_timeout")); err != nil && params.Has("connect_timeout") {
 		return "", errors.New("URL parameter connect_timeout must be a whole number of seconds, such as 5")
@@ -84,6 +85,9 @@ func connString(u *url.URL, params url.Values) (string, error) {
 	if host != "" && params.Get("host") == "" {
 		params.Del("host") // pgx would use the local socket
 	}
+	if host != "" && params.Get("port") == "" {
+		params.Del("port") // pgx would use the default port
+	}
 	rebuilt := url.URL{
 		Scheme: "postgres", User: u.User, Host: host, Path: "/" + database,
 		RawQuery: strings.ReplaceAll(params.Encode(), "+", "%20"), // pgx takes "+" literally
@@ -94,11 +98,15 @@ func connString(u *url.URL, params url.Values) (string, error) {
 // rejectedName finds the parameter in an error of PostgreSQL or PgBouncer.
 var rejectedName = regexp.MustCompile(`"(.+)"|startup parameter: (.+)`)
 
-// Explain replaces the error for a URL parameter that the server does not know either.
-// It returns any other error unchanged.
-func Explain(err error, query url.Values, own urlparam.Set) error {
-	const undefinedObject, protocolViolation = "42704", "08P01"
+// Explain replaces the error for a URL parameter that the server does not know either, or that it
+// took for part of the database's name. It returns any other error unchanged.
+func Explain(err error, u *url.URL, own urlparam.Set) error {
+	const undefinedObject, protocolViolation, unknownDatabase = "42704", "08P01", "3D000"
+	query := u.Query()
 	pgErr, ok := errors.AsType[*pgconn.PgError](err)
+	if ok && pgErr.Code == unknownDatabase && strings.Contains(u.Path, "=") {
+		return errors.New("the database does not exist, and its name contains a parameter: start the parameters with ?")
+	}
 	if !ok || pgErr.Code != undefinedObject && pgErr.Code != protocolViolation {
 		return err
 	}

@@ -104,47 +104,29 @@ func TestTriesOfAShortHeartbeatReachToTheEnd(t *testing.T) {
 	}
 }
 
-// Tries that still hang when another has renewed the lock end before the new deadline: their places are used again.
-func TestHungTriesGiveTheirPlacesBack(t *testing.T) {
+// A lock has at most two automatic renewals in flight, and none once a later one has succeeded.
+func TestHungRenewalsAreReplaced(t *testing.T) {
 	bubble(t, func(t *testing.T) {
 		s, c := setup(t, locker.WithHeartbeat(100*time.Millisecond))
-		s.on("extend", first(hung, hung, hung, hung, hung, hung, hung, delivered, hung))
-		l := acquire(t, c)
-		s.at(3 * ttl)
-		if err := l.Err(); err != nil {
-			t.Errorf("%v, after tries at %v", err, s.moments("extend"))
-		}
-	})
-	bubble(t, func(t *testing.T) {
-		s, c := setup(t, locker.WithHeartbeat(100*time.Millisecond))
-		s.on("extend", first(hung, hung, hung, hung, hung, hung, hung, hung))
-		l := acquire(t, c)
-		s.at(trust - time.Second)
-		if err := l.Extend(t.Context()); err != nil {
-			t.Fatal(err)
-		}
-		s.at(3 * ttl)
-		if err := l.Err(); err != nil {
-			t.Errorf("after an Extend of the program: %v, after tries at %v", err, s.moments("extend"))
-		}
-	})
-	bubble(t, func(t *testing.T) { // they are answered after all, but later than a younger one
-		s, c := setup(t, locker.WithHeartbeat(100*time.Millisecond))
-		s.on("extend", func(n int) fate {
-			if n <= 8 {
-				return travels(0, trust-500*time.Millisecond-s.now())
+		var running atomic.Int32
+		s.on("extend", always(func(ctx context.Context, ask func() (locker.Lease, error)) (locker.Lease, error) {
+			if s.now() > trust-time.Second {
+				return ask()
 			}
-			return delivered
-		})
+			running.Add(1)
+			defer running.Add(-1)
+			return hung(ctx, ask)
+		}))
 		l := acquire(t, c)
-		s.at(trust - time.Second)
-		if err := l.Extend(t.Context()); err != nil {
-			t.Fatal(err)
+		for at := 2 * time.Second; at < trust-time.Second; at += time.Second {
+			s.at(at)
+			synctest.Wait()
+			equal(t, "renewals in flight", running.Load(), 2)
 		}
+		s.at(trust - 500*time.Millisecond)
+		equal(t, "renewals in flight after a success", running.Load(), 0)
 		s.at(3 * ttl)
-		if err := l.Err(); err != nil {
-			t.Errorf("after late answers: %v, after tries at %v", err, s.moments("extend"))
-		}
+		matches(t, l.Err(), nil)
 	})
 }
 

@@ -1,0 +1,120 @@
+package locker
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"iter"
+	"time"
+)
+
+// inspectTimeout limits one poll, so that a server that hangs is noticed.
+const inspectTimeout = 5 * time.Second
+
+// Inspect returns the current holder of key. The error matches [errors.ErrUnsupported] if the
+// backend is not an [Inspector]. For a semaphore, use [Client.InspectPermits].
+func (c *Client) Inspect(ctx context.Context, key string) (holding Holding, err error) {
+	err = administer(ctx, c, "inspect", key, func(ctx context.Context, backend Inspector) (err error) {
+		holding, err = backend.Inspect(ctx, key)
+		return err
+	})
+	return holding, err
+}
+
+// Watch yields the holder of key, and then each new holder. A follower can use it to find the leader,
+// whose [WithHolder] label can be an address. A free key has a zero Token.
+//
+// Watch calls [Client.Inspect] at the given interval, or every second if that is zero, and misses
+// holders that come and go in between. If a call fails, Watch yields the error and continues. It then
+// yields the next result even if the holder is the same. It ends after an error that is permanent:
+// ctx is done, the Client is closed, an argument is invalid, or the backend is not an [Inspector].
+func (c *Client) Watch(ctx context.Context, key string, every time.Duration) iter.Seq2[Holding, error] {
+	return func(yield func(Holding, error) bool) {
+		err := Request{Key: key, ID: "id", TTL: MinTTL}.Validate()
+		if _, ok := As[Inspector](c.locker); !ok {
+			err = errors.ErrUnsupported
+		} else if every < 0 {
+			err = fmt.Errorf("the interval %v is negative", every)
+		}
+		watch := within(ctx, c.ctx, 0)
+		defer watch.end()
+		var last *Holding
+		for ok := err == nil; ok; ok = sleep(watch, cmp.Or(every, time.Second)) {
+			now, err := c.poll(ctx, key)
+			switch {
+			case watch.Err() != nil:
+			case err != nil:
+				if last = nil; !yield(Holding{}, err) {
+					return
+				}
+			case last == nil || now.Token != last.Token || now.Readers != last.Readers:
+				if last = &now; !yield(now, nil) {
+					return
+				}
+			}
+		}
+		yield(Holding{}, &Error{Op: "watch", Key: key, Err: cmp.Or(err, ctx.Err(), ErrClosed)})
+	}
+}
+
+// poll is like Inspect, but reports an outage if the server does not reply in time.
+func (c *Client) poll(ctx context.Context, key string) (Holding, error) {
+	call := within(ctx, nil, inspectTimeout)
+	defer call.end()
+	holding, err := c.Inspect(call, key)
+	if errors.Is(err, context.DeadlineExceeded) {
+		err = unavailable(err)
+	}
+	return holding, markOutage(err)
+}
+
+// List yields the held keys in no particular order, and stops after an error. It may repeat a key, and
+// may miss one that is acquired or released meanwhile. The error matches [errors.ErrUnsupported] if the
+// backend is not a [Lister]. The loop's body must not close the Client.
+func (c *Client) List(ctx context.Context) iter.Seq2[Holding, error] {
+	return func(yield func(Holding, error) bool) {
+		err := administer(ctx, c, "list", "", func(ctx context.Context, backend Lister) error {
+			for holding, err := range backend.List(ctx) {
+				if err != nil || !yield(holding, nil) {
+					return err
+				}
+			}
+			return nil
+		})
+		if err != nil {
+			yield(Holding{}, err)
+		}
+	}
+}
+
+// Break frees key if the grant with the given token still holds it. Otherwise the error matches
+// [ErrLost], so Break never affects a later holder. If the grant is a reader, the other readers keep
+// the key. The error matches [errors.ErrUnsupported] if the backend is not a [Breaker].
+//
+// Any process can call Break, so one process can acquire a lock and pass [Lock.Key] and [Lock.Token] to
+// another that ends it. The holder sees a loss, possibly after the next holder has started.
+func (c *Client) Break(ctx context.Context, key string, token uint64) error {
+	return administer(ctx, c, "break", key, func(ctx context.Context, backend Breaker) error {
+		return backend.Break(ctx, Holding{Key: key, Token: token})
+	})
+}
+
+// administer calls the backend's optional interface T with a context that Close cancels.
+func administer[T any](ctx context.Context, c *Client, op, key string, f func(context.Context, T) error) error {
+	backend, ok := As[T](c.locker)
+	if !ok {
+		return &Error{Op: op, Key: key, Backend: c.backend(), Err: errors.ErrUnsupported}
+	}
+	if err := c.begin(&c.work); err != nil {
+		return &Error{Op: op, Key: key, Err: err}
+	}
+	defer c.work.Done()
+	call := within(ctx, c.ctx, 0)
+	defer call.end()
+	err := f(call, backend)
+	if err != nil && call.Err() != nil && context.Cause(call) == ErrClosed { //nolint:errorlint // the cause that Close sets
+		err = &Error{Op: op, Key: key, Err: ErrClosed}
+	}
+	return err
+}

@@ -1,0 +1,24 @@
+package urlparam
+
+import (
+	"slices"
+	"strings"
+)
+
+// framework lists the parameters that Rails, Django, Prisma, Doctrine, Ecto and JDBC drivers read
+// from the URL of any SQL database.
+var framework = strings.Fields(`
+	pool checkout_timeout reaping_frequency idle_timeout reconnect encoding collation
+	max_connections min_connections max_age keepalive
+	prepared_statements statement_limit advisory_locks
+	conn_max_age conn_health_checks
+	connection_limit pool_timeout socket_timeout statement_cache_size
+	charset serverVersion pool_size queue_target queue_interval
+	connectTimeout socketTimeout tcpKeepAlive`)
+
+// IsFramework reports whether a parameter only tunes an application's own use of its SQL database.
+// Backends ignore it, so that DATABASE_URL works unchanged. No such parameter selects a server, a
+// lock or a level of security.
+func IsFramework(name string) bool {
+	return slices.Contains(framework, name) || strings.HasPrefix(name, "variables[")
+}

@@ -1,0 +1,24 @@
+// Package renewal decides when a Client renews its leases, and how many requests it has in flight.
+// It sends nothing itself, and a lease's expiry does not depend on it.
+//
+// Each lease is an [Entry], which moves between two places:
+//
+//	            due                       room on the shard
+//	waiting ───────────► ready on a shard ─────────────────► sent in a Request
+//	   ▲                                                            │
+//	   └────────────────────────────────────────────────────────────┘
+//
+// A sent entry waits again at once, for the time at which its request becomes overdue. A reply moves
+// that time: to the next interval after a success, and to a short backoff after a failure.
+//
+// Each shard limits its own load:
+//
+//   - Ready entries are sent earliest deadline first, with a fixed number of requests in flight.
+//   - Batches grow only while entries wait for a quick server, and shrink when they queue at it.
+//   - Retries may fill half of those places, and draw on a budget that only replies refill.
+//   - A shard that is full or out of budget, and gets no reply, sends one probe at a time.
+//   - A request is canceled to make room only if a later one has overtaken it, or for a probe. Its
+//     place is free when the call returns.
+//   - A full shard skips entries that would expire before the reply. Otherwise an overloaded server
+//     would renew every lease just too late.
+package renewal

@@ -1,0 +1,163 @@
+package renewal
+
+import (
+	"context"
+	"math/rand/v2"
+	"sync"
+	"time"
+)
+
+// few is the number of leases up to which renewals need no spreading.
+const few = 64
+
+// Scheduler schedules the renewals of leases, each identified by a value of type T. It uses one
+// timer and no goroutine of its own. It is safe for concurrent use.
+type Scheduler[T any] struct {
+	batch int
+	start func(*Request[T])
+	epoch time.Time
+
+	mu      sync.Mutex
+	size    int // entries that have been added and not removed
+	waiting queue[T]
+	shards  map[string]*shard[T]
+	timer   *time.Timer // runs tick
+	alarm   time.Time   // when the timer fires; zero if it is stopped
+	behind  time.Time   // until when a late renewal is not news
+}
+
+// New returns a Scheduler that puts up to batch entries into one request.
+//
+// It calls start for each request while it holds its own mutex. The function must start a goroutine
+// that sends the request and then calls [Scheduler.Finish].
+func New[T any](batch int, start func(*Request[T])) *Scheduler[T] {
+	return &Scheduler[T]{
+		batch: max(batch, 1), start: start, epoch: time.Now(),
+		waiting: queue[T]{byDue: true}, shards: make(map[string]*shard[T]),
+	}
+}
+
+// Add starts to renew a lease, unless e has already been removed. A request for this lease alone has
+// the values of ctx.
+func (s *Scheduler[T]) Add(ctx context.Context, e *Entry[T], value T, term Term) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if !e.removed {
+		e.ctx, e.value = ctx, value
+		s.size++
+		s.beginTerm(e, term)
+	}
+}
+
+// Remove ends a lease's renewals, and may be called more than once. It returns nil if none is in
+// flight, and otherwise a channel that is closed when they have finished.
+func (s *Scheduler[T]) Remove(e *Entry[T]) <-chan struct{} {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if !e.removed && e.ctx != nil {
+		s.size--
+	}
+	e.removed = true
+	e.dequeue()
+	e.abandon(func(*Request[T]) bool { return true })
+	if e.running == 0 {
+		return nil
+	}
+	if e.idle == nil {
+		e.idle = make(chan struct{})
+	}
+	return e.idle
+}
+
+// Begin returns a request that the caller sends itself, outside the schedule and its limits, and
+// then passes to [Scheduler.Finish]. It returns nil if e has been removed.
+func (s *Scheduler[T]) Begin(ctx context.Context, e *Entry[T]) *Request[T] {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if e.removed {
+		return nil
+	}
+	return newRequest(ctx, []*Entry[T]{e}, time.Now())
+}
+
+// Finish records the result for each of r's values, and frees its place.
+func (s *Scheduler[T]) Finish(r *Request[T], results []Result) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	now, replied := time.Now(), false
+	for i, e := range r.entries {
+		s.record(e, r, results[i], now)
+		replied = replied || results[i].Outcome != Abandoned && results[i].Outcome != Failed
+	}
+	if r.shard != nil {
+		r.shard.finish(r, replied, now)
+		s.serve(r.shard, now)
+	}
+}
+
+// Stop releases the timer. Call it after all entries have been removed.
+func (s *Scheduler[T]) Stop() {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.timer != nil {
+		s.timer.Stop()
+	}
+}
+
+// record applies r's result to one of its entries.
+func (s *Scheduler[T]) record(e *Entry[T], r *Request[T], result Result, now time.Time) {
+	e.abandon(func(other *Request[T]) bool { return other == r })
+	if e.running--; e.running == 0 && e.idle != nil {
+		close(e.idle)
+	}
+	switch {
+	case e.removed || e.term.Interval == 0:
+	case result.Outcome == Renewed && result.Term.Start.After(e.term.Start):
+		e.abandon(func(other *Request[T]) bool { return other.shard != nil && other.sent.Before(r.sent) })
+		s.beginTerm(e, result.Term)
+	case result.Outcome == Failed:
+		e.tried = true
+		s.wait(e, now.Add(e.term.backoff(now, e.failures)))
+		e.failures++
+	case result.Outcome == Repeat:
+		s.wait(e, now)
+	}
+}
+
+// beginTerm schedules the first attempt of a new term.
+func (s *Scheduler[T]) beginTerm(e *Entry[T], term Term) {
+	e.dequeue()
+	e.term, e.tried, e.failures = term, false, 0
+	if term.Interval == 0 {
+		return
+	}
+	due := term.Start.Add(term.Interval)
+	if s.size > few {
+		due = due.Add(-rand.N(term.Interval/10 + 1))
+		if s.batch > 1 { // entries that are due at about the same time share a request
+			due = due.Add(-due.Sub(s.epoch) % (term.Interval/32 + 1))
+		}
+	}
+	s.wait(e, due)
+}
+
+// wait makes e ready at the given time.
+func (s *Scheduler[T]) wait(e *Entry[T], due time.Time) {
+	e.dequeue()
+	e.due = due
+	s.waiting.put(e)
+	s.wakeAt(due)
+}
+
+// wakeAt makes tick run no later than the given time.
+func (s *Scheduler[T]) wakeAt(at time.Time) {
+	switch {
+	case s.timer == nil:
+		s.timer = time.AfterFunc(time.Until(at), s.tick)
+	case s.alarm.IsZero() || at.Before(s.alarm):
+		s.timer.Reset(time.Until(at))
+	default:
+		return
+	}
+	s.alarm = at
+}

@@ -1,6 +1,7 @@
 package casbackend
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -17,32 +18,50 @@ var errFinished = errors.New("the request was released or withdrawn: retry with 
 
 // Acquire implements [locker.Locker].
 func (b *Backend) Acquire(ctx context.Context, req locker.Request) (lease locker.Lease, err error) {
-	err = b.call(ctx, "acquire", req.Key, func(ctx context.Context) (err error) {
-		if err = req.Validate(); err == nil {
-			lease, err = b.acquire(ctx, req)
+	err = b.call(ctx, "acquire", req.Key, func(ctx context.Context) error {
+		if err := req.Validate(); err != nil {
+			return backend.Refused(err)
+		}
+		if isReserved(req.Key) {
+			return backend.Refused(errReserved)
+		}
+		a := acquisition{Backend: b, req: req}
+		var err error
+		lease, err = a.run(ctx)
+		if _, held := err.(*locker.HeldError); err != nil && !held && !a.wrote { //nolint:errorlint // a plain result stays plain
+			err = backend.Refused(err)
 		}
 		return err
 	})
 	return lease, err
 }
 
-func (b *Backend) acquire(ctx context.Context, req locker.Request) (locker.Lease, error) {
-	released := b.waiters.add(req.Key)
-	defer b.waiters.remove(req.Key, released)
+// acquisition is the state of one Acquire.
+type acquisition struct {
+	*Backend
+	req     locker.Request
+	seen    Entry // by the latest read
+	yielded bool
+	wrote   bool // a write has taken effect, or still may
+}
+
+func (a *acquisition) run(ctx context.Context) (locker.Lease, error) {
+	poll := a.opts.PollInterval
+	w := a.startWait(a.req.Key)
+	defer w.end()
 	var held error // the result of the previous poll
-	mayYield := !req.NoWait
-	for {
+	for delay := poll / 8; ; delay = min(3*delay, poll) {
 		start := time.Now()
-		lease, seen, err := b.tryAcquire(ctx, req, mayYield && b.hasTimeToYield(ctx))
+		lease, err := a.try(ctx)
 		switch {
 		case err == nil:
 			return lease, nil
 		case errors.Is(err, errYield):
-			mayYield = false
-			b.pause(ctx, req.Key, seen, nil)
-		case errors.Is(err, locker.ErrHeld) && !req.NoWait:
+			a.yielded = true
+			w.pause(ctx, poll, a.seen, nil)
+		case errors.Is(err, locker.ErrHeld) && !a.req.NoWait:
 			held = err
-			b.pause(ctx, req.Key, seen, released)
+			w.pause(ctx, jitter(delay), a.seen, w.released)
 		case held == nil || ctx.Err() == nil:
 			return locker.Lease{}, err
 		case time.Since(start) > slowReply:
@@ -53,37 +72,50 @@ func (b *Backend) acquire(ctx context.Context, req locker.Request) (locker.Lease
 	}
 }
 
-// tryAcquire takes the key if it is free. It also returns the version that it read.
-func (b *Backend) tryAcquire(
-	ctx context.Context, req locker.Request, mayYield bool,
-) (lease locker.Lease, seen Version, err error) {
-	lease = locker.Lease{Key: req.Key, ID: req.ID, Holder: req.Holder, TTL: req.TTL}
-	err = b.update(ctx, req.Key, func(ctx context.Context, e Entry) error {
-		seen = e.Version
+// try takes the key if it is free.
+func (a *acquisition) try(ctx context.Context) (locker.Lease, error) {
+	req, canYield := a.req, a.hasTimeToYield(ctx, a.req)
+	lease := locker.Lease{Key: req.Key, ID: req.ID, Holder: req.Holder, TTL: req.TTL}
+	err := a.update(ctx, req.Key, func(ctx context.Context, e Entry) error {
+		a.seen = e
+		mustYield := !a.yielded && a.turnIsOver(e)
+		_, yielding := a.yielding.Load(e.ID)
 		switch {
-		case b.finished.Has(req.ID): // checked after the read: see withdraw
+		case a.finished.Has(req.ID): // checked after the read: see withdraw
 			return errFinished
 		case e.heldBy(req.ID): // a repeated request keeps its token
-			lease.Token = e.Token
-		case e.held():
+			lease.Token, a.wrote = e.Token, true
+		case e.held(), yielding:
 			return &locker.HeldError{Key: req.Key, Holder: e.Holder, Remaining: e.remaining()}
-		case mayYield && b.turnIsOver(e):
+		case e.Version == "" && a.prunes:
+			return a.create(ctx, e)
+		case mustYield && canYield:
 			return errYield
 		default:
 			lease.Token = e.nextToken()
 		}
-		return b.grant(ctx, &lease, e.Version)
+		lease.State = lastWrite{owesYield: mustYield}
+		err := a.grant(ctx, &lease, e.Version)
+		a.wrote = a.wrote || !errors.Is(err, ErrConflict) && !errors.Is(err, locker.ErrRefused)
+		return err
 	})
-	return lease, seen, err
+	return lease, err
+}
+
+// create writes a free record for a key that has none, and returns ErrConflict to have it read. The
+// token must come from that read: the key may have been used and pruned since the previous one.
+func (a *acquisition) create(ctx context.Context, missing Entry) error {
+	// Half a tick exceeds the tokens of an older record that an operator deleted during this tick.
+	_, err := a.put(ctx, a.req.Key, "", Record{Token: micros(missing.Now.Add(a.resolution / 2))})
+	return cmp.Or(err, ErrConflict)
 }
 
 // grant writes the lease over version old. On success it updates the lease's Start and State.
 func (b *Backend) grant(ctx context.Context, lease *locker.Lease, old Version) error {
-	rec := Record{ID: lease.ID, Holder: lease.Holder, Token: lease.Token, TTL: lease.TTL}
 	start := time.Now()
-	version, err := b.store.Put(ctx, lease.Key, old, rec)
+	version, err := b.put(ctx, lease.Key, old, recordOf(*lease))
 	if err == nil {
-		lease.Start, lease.State = start, lastWrite{version: version, expires: start.Add(lease.TTL)}
+		noteWrite(lease, version, start)
 	}
 	return err
 }

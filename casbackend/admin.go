@@ -36,30 +36,33 @@ func holding(key string, e Entry) locker.Holding {
 // List implements [locker.Lister]. It yields [errors.ErrUnsupported] unless the store is a [Lister].
 func (b *Backend) List(ctx context.Context) iter.Seq2[locker.Holding, error] {
 	return func(yield func(locker.Holding, error) bool) {
+		var previous []Entry
 		for cursor, more := "", true; more; {
-			page, next, err := b.listPage(ctx, cursor)
+			page, next, err := b.listPage(ctx, cursor, previous)
 			if err != nil {
 				yield(locker.Holding{}, err)
 				return
 			}
 			for _, e := range page {
-				if e.held() && !yield(holding(e.Key, e), nil) {
+				if e = b.withAllowance(e); e.held() && !isReserved(e.Key) && !yield(holding(e.Key, e), nil) {
 					return
 				}
 			}
-			cursor, more = next, next != ""
+			previous, cursor, more = page, next, next != ""
 		}
 	}
 }
 
-func (b *Backend) listPage(ctx context.Context, cursor string) (page []Entry, next string, err error) {
+func (b *Backend) listPage(ctx context.Context, cursor string, previous []Entry) (page []Entry, next string, err error) {
 	err = b.call(ctx, "list", "", func(ctx context.Context) (err error) {
 		lister, ok := b.store.(Lister)
 		if !ok {
 			return fmt.Errorf("the store cannot list records: %w", errors.ErrUnsupported)
 		}
-		page, next, err = lister.List(ctx, cursor)
-		return err
+		if page, next, err = lister.List(ctx, cursor); err != nil {
+			return err
+		}
+		return verifyPage(page, previous, cursor, next)
 	})
 	return page, next, err
 }
@@ -68,7 +71,7 @@ func (b *Backend) listPage(ctx context.Context, cursor string) (page []Entry, ne
 func (b *Backend) Break(ctx context.Context, held locker.Holding) error {
 	return b.call(ctx, "break", held.Key, func(ctx context.Context) error {
 		return b.update(ctx, held.Key, func(ctx context.Context, e Entry) error {
-			if !e.held() || e.Token != held.Token {
+			if !e.held() || e.Token != held.Token || isReserved(held.Key) {
 				return locker.ErrLost
 			}
 			return b.free(ctx, held.Key, e.Version, Record{Token: e.Token})

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"io"
 	"log/slog"
+	"sync"
 	"time"
 
 	"github.com/locker/locker"
@@ -21,25 +22,37 @@ type Options struct {
 	// EarlyFree lists the events in which the store can lose a write that it has confirmed.
 	EarlyFree locker.EarlyFree
 	// Fencing is the worst event that tokens survive. Tokens are at least the store's time in
-	// microseconds, so they survive a loss of data unless its clock is also set back.
+	// microseconds, so they survive a loss of data unless its clock is also set back. With a
+	// [CoarseClock], that clock must also have advanced since the last grant.
 	Fencing locker.Fencing
-	// Logger receives a warning if unused records cannot be deleted. It may be nil.
+	// Logger receives a warning if unused records cannot be deleted, or if the store's clock seems too
+	// coarse. It may be nil.
 	Logger *slog.Logger
 }
 
-// Backend is a [locker.Locker], [locker.Inspector], [locker.Lister] and [locker.Breaker] on a Store.
+// Backend is a [locker.Locker], [locker.Inspector], [locker.Lister], [locker.Breaker] and
+// [locker.RecordStore] on a Store. If the Store is a [Renewer], it renews leases in batches.
 type Backend struct {
-	store Store
-	opts  Options
-	gate  *backend.Gate
+	store   Store
+	records locker.RecordStore
+	opts    Options
+	gate    *backend.Gate
+
+	resolution time.Duration // of a CoarseClock
+	allowance  time.Duration // its resolution and skew
+	prunes     bool          // records are deleted without a floor
 
 	finished backend.Finished // requests that must not be granted again
 	released backend.Finished // leases that this Backend has released, or may have
+	yielding sync.Map         // IDs of the leases in releaseAndYield
 	waiters  waiters
+	clock    clockCheck
+	wrote    chan struct{} // holds a value if a record was written since the collector last looked
 }
 
-// New returns a Backend on store. If the store is a [Deleter], New deletes one batch of unused
-// records, so that short-lived programs do their share, and continues in the background.
+// New returns a Backend on store. If the store is a [Deleter] or a [Pruner], New deletes one batch
+// of unused records, so that short-lived programs do their share, and continues in the background
+// while the Backend is in use.
 func New(ctx context.Context, store Store, opts Options) (*Backend, error) {
 	opts.Name = cmp.Or(opts.Name, "cas")
 	opts.PollInterval = cmp.Or(opts.PollInterval, 300*time.Millisecond)
@@ -50,27 +63,38 @@ func New(ctx context.Context, store Store, opts Options) (*Backend, error) {
 	case opts.PollInterval < time.Millisecond:
 		return nil, backend.Wrap(opts.Name, "open", "", errors.New("the poll interval must be at least 1ms"))
 	}
-	b := &Backend{store: store, opts: opts, gate: backend.NewGate()}
-	if deleter, ok := store.(Deleter); ok {
-		b.collectBatch(ctx, deleter)
-		b.gate.Go(func(ctx context.Context) { b.collect(ctx, deleter) })
+	b := &Backend{store: store, opts: opts, gate: backend.NewGate(), wrote: make(chan struct{}, 1)}
+	if b.records, _ = store.(locker.RecordStore); b.records == nil {
+		b.records = chunks{b}
 	}
+	if clock, ok := store.(CoarseClock); ok {
+		resolution, skew := clock.ClockError()
+		if min(resolution, skew) < 0 || max(resolution, skew) > time.Hour {
+			return nil, backend.Wrap(opts.Name, "open", "", errors.New("the clock's resolution and skew must not be negative, and must be at most 1h"))
+		}
+		b.resolution, b.allowance = resolution, resolution+skew
+	}
+	b.startCollector(ctx)
 	return b, nil
 }
 
 // Capabilities implements [locker.Locker].
 func (b *Backend) Capabilities() locker.Capabilities {
 	_, watches := b.store.(Watcher)
-	return locker.Capabilities{
+	caps := locker.Capabilities{
 		Backend:   b.opts.Name,
 		MinTTL:    locker.MinTTL,
-		Expiry:    b.opts.PollInterval,
+		Expiry:    b.opts.PollInterval + 2*b.allowance, // the clock can err in either direction
 		EarlyFree: b.opts.EarlyFree,
 		Notifies:  watches,
 		Fallback:  b.opts.PollInterval,
 		Fencing:   b.opts.Fencing,
 		Labels:    true,
 	}
+	if _, ok := b.store.(Streamer); ok {
+		caps.Notifies, caps.Fallback = true, b.maxSilence()
+	}
+	return caps
 }
 
 // Close implements [locker.Locker]. Locks that are still held are left to expire.
@@ -83,18 +107,23 @@ func (b *Backend) Close() error {
 	return nil
 }
 
-// call runs the body of an exported method, so that Close can interrupt it, and wraps its error.
+// call runs the body of an exported method and wraps its error.
 func (b *Backend) call(ctx context.Context, op, key string, f func(context.Context) error) error {
+	return backend.Wrap(b.opts.Name, op, key, b.enter(ctx, f))
+}
+
+// enter calls f so that Close can interrupt it.
+func (b *Backend) enter(ctx context.Context, f func(context.Context) error) error {
 	ctx, leave, err := b.gate.Enter(ctx)
-	if err == nil {
-		defer leave()
-		err = f(ctx)
-		if deadline, ok := ctx.Deadline(); ok && !time.Now().Before(deadline) {
-			<-ctx.Done() // a connection's deadline can pass just before the context's
-		}
-		err = backend.Interrupted(ctx, err)
+	if err != nil {
+		return err
 	}
-	return backend.Wrap(b.opts.Name, op, key, err)
+	defer leave()
+	err = f(ctx)
+	if deadline, ok := ctx.Deadline(); ok && !time.Now().Before(deadline) {
+		<-ctx.Done() // a connection's deadline can pass just before the context's
+	}
+	return backend.Interrupted(ctx, err)
 }
 
 // attemptTimeout limits a read and the write that is based on it. It frees a waiter from a dead
@@ -104,24 +133,34 @@ const attemptTimeout = 10 * time.Second
 
 var errTimeout = backend.Unavailable(errors.New("the store did not reply in time"))
 
-// update reads the key and calls decide, which may write it. After a conflict it starts over.
+// update reads the key and calls decide, which may write it. After a conflict it starts over, at
+// once the first time and then with a growing pause.
 func (b *Backend) update(ctx context.Context, key string, decide func(context.Context, Entry) error) error {
-	for ctx.Err() == nil {
-		if err := b.attempt(ctx, key, decide); !errors.Is(err, ErrConflict) {
+	var last Entry
+	var delay time.Duration
+	for changed := time.Now(); ctx.Err() == nil; delay = min(2*delay+2*time.Millisecond, b.opts.PollInterval) {
+		err := b.attempt(ctx, key, func(ctx context.Context, e Entry) error {
+			if e.Version != last.Version || e.Token != last.Token {
+				last, changed = e, time.Now()
+			}
+			return decide(ctx, e)
+		})
+		switch {
+		case !errors.Is(err, ErrConflict):
 			return err
+		case time.Since(changed) > attemptTimeout:
+			return errStaleReads
 		}
+		sleep(ctx, jitter(delay))
 	}
 	return ctx.Err()
 }
 
 func (b *Backend) attempt(ctx context.Context, key string, decide func(context.Context, Entry) error) error {
 	return within(ctx, attemptTimeout, func(ctx context.Context) error {
-		entry, err := b.store.Get(ctx, key)
+		entry, err := b.get(ctx, key)
 		if err != nil {
 			return err
-		}
-		if entry.Now.IsZero() || entry.Version != "" && entry.Written.IsZero() {
-			return errors.New("the store did not set Entry.Now or Entry.Written")
 		}
 		return decide(ctx, entry)
 	})

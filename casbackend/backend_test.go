@@ -6,6 +6,7 @@ import (
 	"errors"
 	"io"
 	"strconv"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -13,22 +14,24 @@ import (
 	"github.com/locker/locker"
 )
 
+const collectInterval = retention / 2
+
 type putFunc func() (Version, error)
 
 // link counts the requests to a Store and hides its optional interfaces.
 type link struct {
 	Store
-	requests int
+	requests atomic.Int32
 	nextPut  func(deliver putFunc) (Version, error) // replaces one Put
 }
 
 func (l *link) Get(ctx context.Context, key string) (Entry, error) {
-	l.requests++
+	l.requests.Add(1)
 	return l.Store.Get(ctx, key)
 }
 
 func (l *link) Put(ctx context.Context, key string, old Version, rec Record) (Version, error) {
-	l.requests++
+	l.requests.Add(1)
 	deliver := func() (Version, error) { return l.Store.Put(ctx, key, old, rec) }
 	if intercept := l.nextPut; intercept != nil {
 		l.nextPut = nil
@@ -82,6 +85,7 @@ func (f fixture) acquire(b *Backend, key string) locker.Lease {
 
 func (f fixture) awaitDeletion() {
 	f.Helper()
+	f.rival.wakeCollector()
 	time.Sleep(retention + 2*collectInterval)
 	if left := f.store.all(); len(left) > 0 {
 		f.Fatalf("records were not deleted: %v", left)
@@ -89,7 +93,8 @@ func (f fixture) awaitDeletion() {
 }
 
 // strand makes an Acquire fail while its write is still in flight.
-func (f fixture) strand(key string) (cleanUp locker.Lease, late putFunc) {
+func (f fixture) strand() (cleanUp locker.Lease, late putFunc) {
+	const key = "k"
 	f.link.nextPut = func(deliver putFunc) (Version, error) {
 		late = deliver
 		return "", io.EOF
@@ -108,7 +113,7 @@ func TestIdleWaiterPollsSlowly(t *testing.T) {
 		_, err := f.b.Acquire(ctx, request("k"))
 		f.want(err, locker.ErrHeld)
 		f.want(err, context.DeadlineExceeded)
-		if n := f.link.requests; n < 33 || n > 45 {
+		if n := f.link.requests.Load(); n < 33 || n > 45 {
 			f.Errorf("%d requests in 10s, want 33 to 45", n)
 		}
 	})
@@ -138,31 +143,159 @@ func TestFailingWatcherFallsBackToPolling(t *testing.T) {
 		first := f.acquire(f.rival, "k")
 		time.AfterFunc(time.Second, func() { _ = f.rival.Release(f.Context(), first) })
 		waited := f.acquire(f.open(failingWatcher{f.link}), "k").Start.Sub(first.Start)
-		if waited > 1300*time.Millisecond || f.link.requests > 7 {
-			f.Errorf("the wait took %v and %d requests", waited, f.link.requests)
+		if waited > 1300*time.Millisecond || f.link.requests.Load() > 9 {
+			f.Errorf("the wait took %v and %d requests", waited, f.link.requests.Load())
 		}
 	})
 }
 
-func TestBusyProcessYields(t *testing.T) {
+func TestShortWaitSeesRelease(t *testing.T) {
 	run(t, func(f fixture) {
-		const limit = time.Minute
-		start, served := time.Now(), make(chan error, 1)
-		lease := f.acquire(f.b, "k")
-		go func() {
-			req := request("k")
-			req.TTL = time.Second
-			_, err := f.open(&link{Store: f.store}).Acquire(f.Context(), req)
-			served <- err
-		}()
-		for len(served) == 0 && time.Since(start) < limit {
-			time.Sleep(200 * time.Millisecond)
-			f.want(f.b.Release(f.Context(), lease), nil)
-			lease = f.acquire(f.b, "k")
+		first := f.acquire(f.rival, "k")
+		time.AfterFunc(20*time.Millisecond, func() { _ = f.rival.Release(f.Context(), first) })
+		if waited := f.acquire(f.b, "k").Start.Sub(first.Start); waited > 50*time.Millisecond {
+			f.Errorf("the wait took %v", waited)
 		}
-		f.want(<-served, nil)
-		if waited := time.Since(start); waited >= limit {
-			f.Errorf("the other process waited for %v", waited)
+	})
+}
+
+// The busy process yields whatever its options, and never fails on a free key.
+func TestBusyProcessYields(t *testing.T) {
+	for _, c := range []struct {
+		wait   time.Duration
+		noWait bool
+	}{{wait: time.Hour}, {wait: 200 * time.Millisecond}, {wait: time.Hour, noWait: true}} {
+		run(t, func(f fixture) {
+			retake := func() error {
+				ctx, cancel := context.WithTimeout(f.Context(), c.wait)
+				defer cancel()
+				req := request("k")
+				req.NoWait = c.noWait
+				lease, err := f.b.Acquire(ctx, req)
+				if err == nil {
+					time.Sleep(200 * time.Millisecond)
+					err = f.b.Release(f.Context(), lease)
+				}
+				return err
+			}
+			for range 100 {
+				f.want(retake(), nil)
+			}
+			start, served := time.Now(), make(chan error, 1)
+			time.AfterFunc(time.Millisecond, func() {
+				req := request("k")
+				req.TTL = time.Second
+				_, err := f.open(&link{Store: f.store}).Acquire(f.Context(), req)
+				served <- err
+			})
+			for len(served) == 0 && time.Since(start) < time.Minute {
+				_ = retake()
+			}
+			f.want(<-served, nil)
+			if waited := time.Since(start); waited > 8*time.Second {
+				f.Errorf("%+v: the other process waited for %v", c, waited)
+			}
+		})
+	}
+}
+
+// A Client starts its next Acquire while the Release is still running.
+func TestYieldHoldsBackLocalWaiters(t *testing.T) {
+	run(t, func(f fixture) {
+		lease := f.acquire(f.b, "k")
+		state := lease.State.(lastWrite)
+		state.owesYield = true
+		lease.State = state
+		go func() { _ = f.b.Release(f.Context(), lease) }()
+		if waited := f.acquire(f.b, "k").Start.Sub(lease.Start); waited != f.b.opts.PollInterval {
+			f.Errorf("the key was left free for %v", waited)
+		}
+	})
+}
+
+func TestOnlyUnknownOutcomesNeedWithdrawal(t *testing.T) {
+	run(t, func(f fixture) {
+		for putErr, refused := range map[error]bool{io.EOF: false, locker.ErrRefused: true} {
+			f.link.nextPut = func(putFunc) (Version, error) { return "", putErr }
+			if _, err := f.b.Acquire(f.Context(), request("k")); errors.Is(err, locker.ErrRefused) != refused {
+				f.Errorf("after %v from Put, Acquire returned %v", putErr, err)
+			}
+		}
+		f.acquire(f.rival, "k")
+		ctx, cancel := context.WithTimeout(f.Context(), time.Second)
+		defer cancel()
+		_, err := f.b.Acquire(ctx, request("k"))
+		f.want(err, locker.ErrRefused)
+	})
+}
+
+func TestIdleBackendSendsNothing(t *testing.T) {
+	run(t, func(f fixture) {
+		lease := f.acquire(f.rival, "k")
+		time.Sleep(collectInterval - time.Second)
+		f.want(f.rival.Release(f.Context(), lease), nil)
+		time.Sleep(retention + 2*collectInterval + 2*time.Second)
+		scans := f.store.scans.Load()
+		time.Sleep(time.Hour)
+		if more, left := f.store.scans.Load()-scans, f.store.all(); more > 0 || len(left) > 0 {
+			f.Errorf("%d requests while idle, and %d records left", more, len(left))
+		}
+	})
+}
+
+// undeletable reports the same expired record forever.
+type undeletable struct {
+	Store
+	scans atomic.Int32
+}
+
+func (u *undeletable) Expired(context.Context, time.Duration) ([]Entry, error) {
+	u.scans.Add(1)
+	time.Sleep(time.Millisecond)
+	return []Entry{{Key: "k", Version: "v", Written: time.Now().Add(-time.Hour), Now: time.Now()}}, nil
+}
+
+func (*undeletable) Delete(context.Context, []Entry, uint64) error { return nil }
+
+func TestUndeletableRecordCausesNoBusyLoop(t *testing.T) {
+	run(t, func(f fixture) {
+		store := &undeletable{Store: f.store}
+		b, err := New(f.Context(), store, Options{})
+		f.want(err, nil)
+		defer b.Close()
+		time.Sleep(time.Minute)
+		if scans := store.scans.Load(); scans < 2 || scans > 10 {
+			f.Errorf("%d scans, want two in each of a few rounds", scans)
+		}
+	})
+}
+
+func TestExtendBatch(t *testing.T) {
+	run(t, func(f fixture) {
+		if f.b.BatchLimit(f.b) != 0 || f.rival.BatchLimit(struct{ *Backend }{f.rival}) != 0 || f.rival.BatchLimit(f.rival) < 2 {
+			f.Error("want batches only with a Renewer and without a wrapper")
+		}
+		for name, b := range map[string]*Backend{"Put": f.b, "Renew": f.rival} {
+			var leases []locker.Lease
+			for i := range 2*maxRenewals + 1 {
+				leases = append(leases, f.acquire(b, name+strconv.Itoa(i)))
+			}
+			f.want(b.Break(f.Context(), locker.Holding{Key: leases[1].Key, Token: leases[1].Token}), nil)
+			leases[2].TTL *= 2
+			time.Sleep(time.Second)
+			b.ExtendBatch(f.Context(), leases) // as if the reply was lost
+			time.Sleep(time.Second)
+			for i, result := range b.ExtendBatch(f.Context(), leases) {
+				held, err := b.Inspect(f.Context(), leases[i].Key)
+				if i == 1 {
+					f.want(result.Err, locker.ErrLost)
+				} else if f.want(errors.Join(err, result.Err), nil); held.Remaining != leases[i].TTL || time.Since(result.Lease.Start) != 0 {
+					f.Fatalf("%s: lease %d has %v left", name, i, held.Remaining)
+				}
+			}
+		}
+		if n := f.store.renewals.Load(); n != 6 {
+			f.Errorf("%d calls of Renew, want 6", n)
 		}
 	})
 }
@@ -185,8 +318,8 @@ func TestReleaseOfExpiredLeaseDefeatsDelayedRenewal(t *testing.T) {
 func TestInvalidRequestIsWithdrawnLocally(t *testing.T) {
 	run(t, func(f fixture) {
 		f.want(f.b.Release(f.Context(), locker.Lease{ID: "id"}), nil)
-		if f.link.requests > 0 {
-			f.Errorf("%d requests for an empty key", f.link.requests)
+		if f.link.requests.Load() > 0 {
+			f.Errorf("%d requests for an empty key", f.link.requests.Load())
 		}
 	})
 }
@@ -206,7 +339,7 @@ func TestExpiryIgnoresClockSkew(t *testing.T) {
 func TestCleanUpDefeatsWriteInFlight(t *testing.T) {
 	run(t, func(f fixture) {
 		for range 2 { // without a record, and then with one
-			cleanUp, late := f.strand("k")
+			cleanUp, late := f.strand()
 			f.want(f.b.Release(f.Context(), cleanUp), nil)
 			_, err := late()
 			f.want(err, ErrConflict)
@@ -216,7 +349,7 @@ func TestCleanUpDefeatsWriteInFlight(t *testing.T) {
 
 func TestCleanUpUndoesWriteThatOvertakesIt(t *testing.T) {
 	run(t, func(f fixture) {
-		cleanUp, late := f.strand("k")
+		cleanUp, late := f.strand()
 		f.link.nextPut = func(deliver putFunc) (Version, error) {
 			_, err := late()
 			f.want(err, nil)
@@ -231,7 +364,7 @@ func TestCleanUpUndoesWriteThatOvertakesIt(t *testing.T) {
 
 func TestLateCreateFailsAfterDeletion(t *testing.T) {
 	run(t, func(f fixture) {
-		cleanUp, late := f.strand("k")
+		cleanUp, late := f.strand()
 		other := f.acquire(f.rival, "k")
 		before := f.store.all()[0]
 		f.want(f.b.Release(f.Context(), cleanUp), nil)
@@ -289,6 +422,7 @@ func TestRepeatedReleaseAfterSuccessor(t *testing.T) {
 func TestRecordsStayBounded(t *testing.T) {
 	run(t, func(f fixture) {
 		const interval = 20 * time.Millisecond
+		f.b = f.rival
 		held := f.acquire(f.b, "held")
 		for i := range 5000 {
 			f.want(f.b.Release(f.Context(), f.acquire(f.b, strconv.Itoa(i))), nil)

@@ -1,14 +1,19 @@
 // Package casbackend implements [locker.Locker] on any store that can compare and swap a record.
 //
 // Implement the two methods of [Store] and pass it to [New]. The [Backend] provides waiting, expiry,
-// fencing tokens, idempotence, Inspect and Break. A store can also implement [Watcher] for prompt
-// handoff, [Lister] for List, and [Deleter] to have unused records removed.
+// fencing tokens, idempotence, Inspect, Break and records. A store can also implement [Watcher] or
+// [Streamer] for prompt handoff, [Lister] for List, [Renewer] to renew many locks at once, and
+// [Deleter] or [Pruner] to have unused records removed. A store whose clock counts whole seconds
+// must implement [CoarseClock]. A [Limiter] bounds the requests of a store whose client does not.
 //
 // An uncontended Acquire takes two requests. Extend and Release take one each. Waiters are not
 // queued. To give other processes a chance, a Backend that keeps reacquiring a key leaves it free for
-// one poll interval in sixteen.
+// one poll interval in sixteen. If Acquire has no time for that pause, the next Release makes it.
 //
 // Only the store's clock decides when a lease expires. Setting it forward shortens leases.
+//
+// A call fails if the Store returns something that its contract rules out, and the error names the
+// rule. Most violations cannot be seen at run time, so test a Store with conformance/storetest.
 //
 // [Writing a backend] shows a complete Store and its conformance test.
 //

@@ -61,3 +61,19 @@ func ExampleNew() {
 	}
 	// Output: invoice/42 is held by billing
 }
+
+func ExampleLimiter() {
+	store := &mapStore{entries: map[string]casbackend.Entry{}}
+	limiter := casbackend.NewLimiter(2*time.Second, nil) // or an http.Client's CloseIdleConnections
+	defer limiter.Close()
+
+	// A Store's Put would send its request like this.
+	put := func(ctx context.Context, key string, old casbackend.Version, rec casbackend.Record) (casbackend.Version, error) {
+		return casbackend.Send(ctx, limiter, old != "", func(ctx context.Context) (casbackend.Version, error) {
+			return store.Put(ctx, key, old, rec)
+		})
+	}
+	_, err := put(context.Background(), "key", "stale", casbackend.Record{})
+	fmt.Println(err)
+	// Output: casbackend: version conflict
+}

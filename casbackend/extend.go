@@ -3,27 +3,112 @@ package casbackend
 import (
 	"context"
 	"errors"
+	"fmt"
+	"slices"
 	"time"
 
 	"github.com/locker/locker"
+	"github.com/locker/locker/internal/backend"
 )
 
 var errForeign = errors.New("the lease was granted by another backend")
 
 // Extend implements [locker.Locker].
 func (b *Backend) Extend(ctx context.Context, lease locker.Lease) (locker.Lease, error) {
-	err := b.call(ctx, "extend", lease.Key, func(ctx context.Context) error {
-		return b.overwrite(ctx, lease, func(ctx context.Context, old Version) error {
-			return b.grant(ctx, &lease, old)
+	result := b.ExtendBatch(ctx, []locker.Lease{lease})[0]
+	return result.Lease, result.Err
+}
+
+// maxRenewals is the most entries that [Renewer.Renew] receives.
+const maxRenewals = 250
+
+// BatchLimit implements [locker.BatchExtender]. It returns 0 unless the store is a [Renewer].
+func (b *Backend) BatchLimit(l locker.Locker) int {
+	if _, ok := b.store.(Renewer); !ok || l != locker.Locker(b) {
+		return 0
+	}
+	return maxRenewals
+}
+
+// ExtendBatch implements [locker.BatchExtender].
+func (b *Backend) ExtendBatch(ctx context.Context, leases []locker.Lease) []locker.ExtendResult {
+	results := make([]locker.ExtendResult, 0, len(leases))
+	for batch := range slices.Chunk(leases, maxRenewals) {
+		start := time.Now()
+		versions, err := b.renew(ctx, batch)
+		for i, lease := range batch {
+			result := locker.ExtendResult{Lease: lease}
+			switch {
+			case versions != nil && versions[i] != "":
+				noteWrite(&result.Lease, versions[i], start)
+			case err != nil:
+				result.Err = backend.Wrap(b.opts.Name, "extend", lease.Key, err)
+			default:
+				if versions != nil {
+					lease.State = lastWrite{} // the record has probably changed, so read it first
+				}
+				result.Err = b.call(ctx, "extend", lease.Key, func(ctx context.Context) error {
+					return b.overwrite(ctx, lease, func(ctx context.Context, old Version) error {
+						return b.grant(ctx, &result.Lease, old)
+					})
+				})
+				if errors.Is(result.Err, locker.ErrUnavailable) {
+					err = errors.Unwrap(result.Err) // spares the store the remaining leases
+				}
+			}
+			results = append(results, result)
+		}
+	}
+	return results
+}
+
+// renew returns the new version of each lease that one call of the store's Renew could renew.
+// It returns nil if it made no call.
+func (b *Backend) renew(ctx context.Context, leases []locker.Lease) ([]Version, error) {
+	renewer, ok := b.store.(Renewer)
+	if !ok {
+		return nil, nil
+	}
+	entries := make([]Entry, len(leases))
+	for i, lease := range leases {
+		last, ok := lease.State.(lastWrite)
+		if !ok {
+			return nil, nil
+		}
+		entries[i] = Entry{Key: lease.Key, Record: recordOf(lease), Version: last.version}
+	}
+	var versions []Version
+	err := b.enter(ctx, func(ctx context.Context) error {
+		return within(ctx, attemptTimeout, func(ctx context.Context) (err error) {
+			b.wakeCollector()
+			if versions, err = renewer.Renew(ctx, entries); err == nil && len(versions) != len(entries) {
+				err = violation("Renew did not return one version for each entry")
+			}
+			return err
 		})
 	})
-	return lease, err
+	if err != nil {
+		return nil, err
+	}
+	return versions, nil
 }
 
 // lastWrite is the State of a lease.
 type lastWrite struct {
-	version Version
-	expires time.Time // by the local clock, and no later than at the store
+	version   Version
+	expires   time.Time // by the local clock, and no later than at the store
+	owesYield bool      // see pollsPerTurn
+}
+
+func recordOf(lease locker.Lease) Record {
+	return Record{ID: lease.ID, Holder: lease.Holder, Token: lease.Token, TTL: lease.TTL}
+}
+
+// noteWrite updates a lease after a write that was sent at start.
+func noteWrite(lease *locker.Lease, version Version, start time.Time) {
+	last, _ := lease.State.(lastWrite)
+	last.version, last.expires = version, start.Add(lease.TTL)
+	lease.Start, lease.State = start, last
 }
 
 // overwrite calls write with the version of the lease's record, or returns ErrLost if the lease no
@@ -41,8 +126,11 @@ func (b *Backend) overwrite(ctx context.Context, lease locker.Lease, write func(
 			return err
 		}
 	}
-	return b.update(ctx, lease.Key, func(ctx context.Context, e Entry) error {
+	return b.update(context.WithValue(ctx, holderKey{}, true), lease.Key, func(ctx context.Context, e Entry) error {
 		switch {
+		case e.Version != "" && e.Version == last.version && (e.ID != lease.ID || e.Token != lease.Token):
+			// The lease must end, whatever the cause.
+			return fmt.Errorf("%w: %w", locker.ErrLost, violation("a version was used twice, or a record was not saved unchanged"))
 		case e.ID != lease.ID || e.Token != lease.Token: // taken over, broken or deleted
 		case e.held():
 			return write(ctx, e.Version)

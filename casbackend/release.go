@@ -15,6 +15,9 @@ func (b *Backend) Release(ctx context.Context, lease locker.Lease) error {
 		if lease.Token == 0 && lease.State == nil {
 			return b.withdraw(ctx, lease.Key, lease.ID)
 		}
+		if last, _ := lease.State.(lastWrite); last.owesYield {
+			return b.releaseAndYield(ctx, lease)
+		}
 		return b.release(ctx, lease)
 	})
 }
@@ -50,6 +53,9 @@ func (b *Backend) withdraw(ctx context.Context, key, id string) error {
 		if first == nil {
 			first = &e
 		}
+		if e.Version == "" && b.prunes {
+			return nil // a create grants nothing
+		}
 		if !e.heldBy(id) && (e.held() || e.Version != first.Version) {
 			return nil
 		}
@@ -59,7 +65,7 @@ func (b *Backend) withdraw(ctx context.Context, key, id string) error {
 
 // free writes a record that has no TTL, and wakes this Backend's waiters.
 func (b *Backend) free(ctx context.Context, key string, old Version, rec Record) error {
-	_, err := b.store.Put(ctx, key, old, rec)
+	_, err := b.put(ctx, key, old, rec)
 	if err == nil {
 		b.waiters.wake(key)
 	}

@@ -4,6 +4,7 @@ import (
 	"context"
 	"crypto/rand"
 	"sync"
+	"sync/atomic"
 	"time"
 )
 
@@ -14,6 +15,8 @@ type memStore struct {
 	floor   uint64
 	skew    time.Duration            // of its clock
 	changed map[string]chan struct{} // closed by the next Put
+
+	scans, renewals atomic.Int64 // calls of Expired and Renew
 }
 
 func newMemStore() *memStore {
@@ -53,6 +56,17 @@ func (s *memStore) Put(_ context.Context, key string, old Version, rec Record) (
 	return s.entries[key].Version, nil
 }
 
+func (s *memStore) Renew(ctx context.Context, entries []Entry) ([]Version, error) {
+	s.renewals.Add(1)
+	versions := make([]Version, len(entries))
+	for i, e := range entries {
+		if stored, _ := s.Get(ctx, e.Key); stored.held() && stored.Record == e.Record {
+			versions[i], _ = s.Put(ctx, e.Key, stored.Version, e.Record)
+		}
+	}
+	return versions, nil
+}
+
 func (s *memStore) Watch(ctx context.Context, key string, seen Version) error {
 	s.mu.Lock()
 	if s.changed[key] == nil {
@@ -82,6 +96,7 @@ func (s *memStore) all() (entries []Entry) {
 func (s *memStore) List(context.Context, string) ([]Entry, string, error) { return s.all(), "", nil }
 
 func (s *memStore) Expired(_ context.Context, age time.Duration) (batch []Entry, _ error) {
+	s.scans.Add(1)
 	for _, e := range s.all() {
 		if e.Now.Sub(e.Written) > e.TTL+age && len(batch) < 100 {
 			batch = append(batch, e)

@@ -7,30 +7,23 @@ import (
 	"slices"
 	"sync"
 	"time"
+
+	"github.com/locker/locker"
 )
 
-// pause returns when it is time to read a held key again, or when ctx is done.
-func (b *Backend) pause(ctx context.Context, key string, seen Version, released <-chan struct{}) {
-	var watch sync.WaitGroup
-	defer watch.Wait()
-	jitter := rand.N(b.opts.PollInterval / 4)
-	ctx, cancel := context.WithTimeout(ctx, b.opts.PollInterval-jitter)
+// jitter shortens d by up to a quarter, so that clients do not poll in step.
+func jitter(d time.Duration) time.Duration { return d - rand.N(d/4+1) }
+
+func sleep(ctx context.Context, d time.Duration) {
+	ctx, cancel := context.WithTimeout(ctx, d)
 	defer cancel()
-	if watcher, ok := b.store.(Watcher); ok {
-		watch.Go(func() {
-			if watcher.Watch(ctx, key, seen) == nil {
-				cancel()
-			}
-		})
-	}
-	select {
-	case <-released:
-	case <-ctx.Done():
-	}
+	<-ctx.Done()
 }
 
 // A Backend that takes a key back as soon as it has released it would starve processes that poll.
 // So time is divided into turns, and at the end of each it leaves the key free for one poll.
+// Acquire makes that pause if it has time. Otherwise it would fail on a free key, so it takes the
+// key and leaves the pause to Release.
 const pollsPerTurn = 16
 
 var errYield = errors.New("yield to other processes")
@@ -41,9 +34,22 @@ func (b *Backend) turnIsOver(e Entry) bool {
 	return e.Token < micros(turnStart) && e.Now.Sub(e.Written) < b.opts.PollInterval/2 && b.finished.Has(e.ID)
 }
 
-func (b *Backend) hasTimeToYield(ctx context.Context) bool {
+// releaseAndYield leaves the key to other processes for one poll. Until it returns, this Backend's
+// own callers find the key held.
+func (b *Backend) releaseAndYield(ctx context.Context, lease locker.Lease) error {
+	defer b.waiters.wake(lease.Key)
+	b.yielding.Store(lease.ID, nil)
+	defer b.yielding.Delete(lease.ID)
+	err := b.release(ctx, lease)
+	if err == nil {
+		sleep(ctx, b.opts.PollInterval)
+	}
+	return err
+}
+
+func (b *Backend) hasTimeToYield(ctx context.Context, req locker.Request) bool {
 	deadline, ok := ctx.Deadline()
-	return !ok || time.Until(deadline) > 3*b.opts.PollInterval
+	return !req.NoWait && (!ok || time.Until(deadline) > 3*b.opts.PollInterval)
 }
 
 // waiters lets a key pass between the goroutines of one Backend without waiting for a poll.

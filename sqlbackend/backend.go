@@ -10,6 +10,7 @@ import (
 	"github.com/locker/locker"
 	"github.com/locker/locker/casbackend"
 	"github.com/locker/locker/internal/backend"
+	"github.com/locker/locker/internal/backend/pgerr"
 )
 
 // openTimeout limits the statements that check the server and create the table.
@@ -20,7 +21,7 @@ type Options struct {
 	// Table is "name" or "schema.name". Only users of the same table exclude each other. The default
 	// is public.locker_leases on PostgreSQL and locker_leases on MySQL.
 	Table string
-	// WithoutDDL makes New fail if the table is missing, instead of creating it. See [Schema].
+	// WithoutDDL makes a missing table an error, instead of creating it. See [Schema].
 	WithoutDDL bool
 	// PollInterval is the longest pause between a waiter's reads. The default is 300 ms.
 	PollInterval time.Duration
@@ -31,7 +32,8 @@ type Options struct {
 	Logger *slog.Logger
 }
 
-// Backend is a [casbackend.Backend] on a table. It is also a [locker.Reviewer].
+// Backend is a [casbackend.Backend] on a table. It is also a [locker.BatchInspector], a
+// [locker.Reviewer] and a [locker.TxRecordStore].
 type Backend struct {
 	*casbackend.Backend
 	store *store
@@ -39,27 +41,27 @@ type Backend struct {
 
 // New returns a Backend on db, which must connect to the primary. It creates the table if needed.
 //
-// Each statement borrows a connection from db. If the application can keep all of them busy,
-// renewals wait and locks expire. In that case, open a second, small *sql.DB for the locks and
-// set OwnsDB.
+// Each statement borrows a connection from db, so set its limit first: the locks use at most half
+// of the connections. If the application can keep all of them busy, renewals wait and locks expire.
+// In that case, open a second, small *sql.DB for the locks and set OwnsDB.
 func New(ctx context.Context, db *sql.DB, dialect Dialect, opts Options) (*Backend, error) {
 	if db == nil {
 		return nil, backend.Wrap(string(dialect), "open", "", errors.New("the database is nil"))
 	}
-	b, err := open(ctx, db, dialect, opts)
-	if err != nil && opts.OwnsDB {
-		_ = db.Close() // err says more
+	statements, err := dialect.statements(opts.Table)
+	s := &store{pool: newPool(db, opts.OwnsDB, statements.activity), sql: statements, mayCreate: !opts.WithoutDDL}
+	var b *Backend
+	if err = backend.Wrap(string(dialect), "open", "", err); err == nil {
+		b, err = open(ctx, s, dialect, opts)
+	}
+	if err != nil {
+		_ = s.Close() // err says more
 	}
 	return b, err
 }
 
-func open(ctx context.Context, db *sql.DB, dialect Dialect, opts Options) (*Backend, error) {
-	statements, err := dialect.statements(opts.Table)
-	if err != nil {
-		return nil, backend.Wrap(string(dialect), "open", "", err)
-	}
-	s := &store{db: db, sql: statements, ownsDB: opts.OwnsDB}
-	server, err := s.setUp(ctx, !opts.WithoutDDL)
+func open(ctx context.Context, s *store, dialect Dialect, opts Options) (*Backend, error) {
+	server, err := s.setUp(ctx)
 	if errors.Is(err, context.DeadlineExceeded) {
 		err = backend.Unavailable(err)
 	}
@@ -67,7 +69,7 @@ func open(ctx context.Context, db *sql.DB, dialect Dialect, opts Options) (*Back
 		return nil, backend.Wrap(string(dialect), "open", "", err)
 	}
 	earlyFree := locker.EarlyFreeFailover
-	if !server.durable {
+	if !server.durable() {
 		earlyFree |= locker.EarlyFreeRestart
 	}
 	cas, err := casbackend.New(ctx, s, casbackend.Options{
@@ -83,26 +85,54 @@ func open(ctx context.Context, db *sql.DB, dialect Dialect, opts Options) (*Back
 	return &Backend{Backend: cas, store: s}, nil
 }
 
-// setUp checks that the server can keep locks and that the table exists.
-func (s *store) setUp(ctx context.Context, create bool) (settings, error) {
+// BatchLimit implements [locker.BatchExtender].
+func (b *Backend) BatchLimit(l locker.Locker) int {
+	if l != locker.Locker(b) {
+		return 0
+	}
+	return b.Backend.BatchLimit(b.Backend)
+}
+
+// InspectsFor implements [locker.BatchInspector].
+func (b *Backend) InspectsFor(i locker.Inspector) bool { return i == locker.Inspector(b) }
+
+// InspectTokens implements [locker.BatchInspector].
+func (b *Backend) InspectTokens(ctx context.Context, keys []string) ([]uint64, error) {
+	tokens, err := b.store.tokens(ctx, keys)
+	return tokens, backend.Wrap(b.Capabilities().Backend, "inspect", "", err)
+}
+
+// setUp fits the statements to the server, and checks that it can keep locks and has the table.
+func (s *store) setUp(ctx context.Context) (settings, error) {
 	ctx, cancel := context.WithTimeout(ctx, openTimeout)
 	defer cancel()
 	server, err := s.settings(ctx)
-	switch {
-	case err != nil:
-		return server, err
-	case !server.autocommit:
-		return server, errors.New("autocommit is off: add autocommit=1 to the data source name")
-	case !server.writable:
-		return server, backend.Unavailable(errors.New("the server is read-only: connect to the primary"))
+	if err == nil && s.sql.schema == "" { // USE must not move the tables
+		s.sql.schema, err = s.mysqlDatabase(ctx)
 	}
-	if _, err = s.Get(ctx, floorKey); classify(err) != missingTable || !create {
+	s.sql.trust = s.sql.trustFor(server, s.pool.owned)
+	s.sql = s.sql.expanded()
+	s.records = s.sql.recordStatements()
+	if err != nil {
+		return nil, s.explain(err)
+	}
+	if _, err = s.Get(ctx, floorKey); classify(err) != pgerr.MissingTable || !s.mayCreate {
 		return server, err
 	}
 	// On PostgreSQL, IF NOT EXISTS can fail when another process creates the table at the same time.
-	createErr := s.exec(ctx, s.sql.create)
+	createErr := s.explain(s.createTable(ctx, s.sql.create))
 	if _, err = s.Get(ctx, floorKey); err != nil && createErr != nil {
 		err = createErr
 	}
 	return server, err
+}
+
+func (s *store) createTable(ctx context.Context, statement string) error {
+	_, err := trusted(ctx, s, writing, func(c session) (int64, error) {
+		if err := c.verify("SELECT " + s.sql.state + " LIMIT 1"); err != nil {
+			return 0, err
+		}
+		return c.exec(statement)
+	})
+	return err
 }

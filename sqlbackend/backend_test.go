@@ -14,6 +14,7 @@ import (
 	"github.com/locker/locker"
 	"github.com/locker/locker/casbackend"
 	"github.com/locker/locker/conformance"
+	"github.com/locker/locker/internal/servertest"
 	"github.com/locker/locker/sqlbackend"
 )
 
@@ -30,7 +31,13 @@ func TestMariaDB(t *testing.T) {
 	wantError(t, err, "autocommit is off")
 }
 
+func TestMySQL(t *testing.T) {
+	t.Parallel()
+	testDatabase(t, startMySQL(t, oddMariaDB...))
+}
+
 func testDatabase(t *testing.T, d database) {
+	t.Run("Store", d.testStore)
 	t.Run("ConcurrentFirstUse", d.testConcurrentFirstUse)
 	t.Run("ApplicationPool", d.testApplicationPool)
 	t.Run("RoundTrips", d.testRoundTrips)
@@ -38,6 +45,8 @@ func testDatabase(t *testing.T, d database) {
 	t.Run("Deletion", d.testDeletion)
 	t.Run("Permissions", d.testPermissions)
 	t.Run("Guard", d.testGuard)
+	t.Run("Batches", d.testBatches)
+	t.Run("Records", d.testRecords)
 	t.Run("Crash", d.testCrash)
 }
 
@@ -102,6 +111,30 @@ func (d database) testRoundTrips(t *testing.T) {
 	took("Release", 1)
 }
 
+func (d database) testBatches(t *testing.T) {
+	network := conformance.NewNetwork()
+	defer network.Close()
+	b := open(t, d.url+"&table=batched", locker.Config{Dial: network.DialContext})
+	leases := make([]locker.Lease, b.BatchLimit(b))
+	for i := range leases {
+		leases[i] = acquire(t, b, strconv.Itoa(i))
+	}
+	for _, lost := range []int{0, 0, 1} { // the second round has outdated versions, as after a lost reply
+		if lost > 0 {
+			check(t, b.Break(t.Context(), locker.Holding{Key: leases[0].Key, Token: leases[0].Token}))
+		}
+		requests := network.Naming("/* locker")
+		for i, result := range b.ExtendBatch(t.Context(), leases) {
+			if i < lost && !errors.Is(result.Err, locker.ErrLost) || i >= lost && result.Err != nil {
+				t.Fatalf("lease %d: %v", i, result.Err)
+			}
+		}
+		if n := requests(); n > int64(1+2*lost) {
+			t.Errorf("renewing %d leases, of which %d are lost, took %d statements", len(leases), lost, n)
+		}
+	}
+}
+
 func (d database) testListPages(t *testing.T) {
 	b := open(t, d.url+"&table=listed", locker.Config{})
 	var want, got []string
@@ -152,6 +185,8 @@ func (d database) testPermissions(t *testing.T) {
 	d.exec(t, "CREATE SCHEMA private")
 	if d.dialect == sqlbackend.Postgres {
 		d.exec(t, "GRANT USAGE ON SCHEMA private TO app")
+	} else {
+		d.exec(t, "GRANT SELECT ON test.* TO app") // to connect
 	}
 	schema, err := sqlbackend.Schema(d.dialect, "private.locks")
 	check(t, err)
@@ -173,14 +208,7 @@ func (d database) testPermissions(t *testing.T) {
 	wantFinding(t, b, "permissions", locker.SeverityOK)
 }
 
-func wantFinding(t *testing.T, b *sqlbackend.Backend, topic string, severity locker.Severity) {
-	t.Helper()
-	findings, err := b.Review(t.Context())
-	check(t, err)
-	if !slices.ContainsFunc(findings, func(f locker.Finding) bool { return f.Topic == topic && f.Severity == severity }) {
-		t.Errorf("got %v, want %s to be %v", findings, topic, severity)
-	}
-}
+var wantFinding = servertest.WantFinding
 
 func (d database) testGuard(t *testing.T) {
 	ctx := t.Context()

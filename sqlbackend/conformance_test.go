@@ -8,9 +8,12 @@ import (
 	"time"
 
 	"github.com/locker/locker"
+	"github.com/locker/locker/casbackend"
 	"github.com/locker/locker/conformance"
+	"github.com/locker/locker/conformance/storetest"
 	"github.com/locker/locker/internal/servertest"
 	"github.com/locker/locker/internal/servertest/pgtest"
+	"github.com/locker/locker/sqlbackend"
 )
 
 // harness connects to url, which leads to the database. It has no SeedToken, because a deleted
@@ -19,11 +22,13 @@ func (d database) harness(t *testing.T, url string) conformance.Harness {
 	t.Helper()
 	operator := open(t, d.url, locker.Config{})
 	return conformance.Harness{
-		TTL:     2 * time.Second,
-		AtOnce:  10,
-		Open:    pgtest.Opener(url),
-		Small:   pgtest.Opener(url + "&max_conns=2"),
-		Process: pgtest.Process(url),
+		TTL:        2 * time.Second,
+		AtOnce:     10,
+		StrictLoad: true,
+		Records:    true,
+		Open:       pgtest.Opener(url),
+		Small:      pgtest.Opener(url + "&max_conns=2"),
+		Process:    pgtest.Process(url),
 		Server: conformance.Server{
 			Pause: d.server.Pause, Resume: d.server.Resume,
 			Crash: d.server.Crash, Restart: d.server.Restart, Wipe: d.server.Wipe,
@@ -38,6 +43,19 @@ func (d database) harness(t *testing.T, url string) conformance.Harness {
 	}
 }
 
+func (d database) testStore(t *testing.T) {
+	storetest.Run(t, storetest.Harness{
+		Open: func(ctx context.Context, network *conformance.Network) (casbackend.Store, error) {
+			l, err := locker.OpenLocker(ctx, d.url+"&table=stored", locker.Config{Dial: network.DialContext})
+			if err != nil {
+				return nil, err
+			}
+			t.Cleanup(func() { _ = l.Close() })
+			return l.(*sqlbackend.Backend).Store(), nil
+		},
+	})
+}
+
 func TestConformanceOnPostgres(t *testing.T) {
 	servertest.Long(t)
 	d := startPostgres(t, oddPostgres...)
@@ -47,6 +65,11 @@ func TestConformanceOnPostgres(t *testing.T) {
 func TestConformanceOnMariaDB(t *testing.T) {
 	servertest.Long(t)
 	d := startMariaDB(t, oddMariaDB...)
+	conformance.Run(t, d.harness(t, d.url))
+}
+
+func TestConformanceOnMySQL(t *testing.T) {
+	d := startMySQL(t, oddMariaDB...)
 	conformance.Run(t, d.harness(t, d.url))
 }
 

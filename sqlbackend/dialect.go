@@ -21,7 +21,7 @@ const (
 // named as in [Options], and may be empty for the default.
 func Schema(dialect Dialect, table string) (string, error) {
 	s, err := dialect.statements(table)
-	return s.create, err
+	return s.expanded().create, err
 }
 
 // syntax holds the SQL that differs between dialects. In it, {table} is the lock table and ? is an
@@ -32,11 +32,16 @@ type syntax struct {
 	quote        string // encloses an identifier
 	numbered     bool   // arguments are written $1, $2, ...
 	now          string // the start of the statement, in microseconds since 1970
+	empty        string // the empty string, which MariaDB's sql_mode can turn into NULL
+	byKey        string // makes an UPDATE lock only the rows that it names
+	limit        string // satisfies sql_safe_updates
 	create       string
 	insert       string // creates a row unless it exists or the floor has reached its token
 	raiseFloor   string
-	settings     string // the fields of type settings
+	settings     string // lists names and values
+	activity     string // lists the text of the statements that are running
 	durability   string // the settings under which commits are durable
+	trustFor     func(server settings, owned bool) trust
 }
 
 var postgresSyntax = syntax{
@@ -44,6 +49,7 @@ var postgresSyntax = syntax{
 	quote:        `"`,
 	numbered:     true,
 	now:          `(extract(epoch FROM statement_timestamp()) * 1000000)::bigint`,
+	empty:        `''`,
 	create: `CREATE TABLE IF NOT EXISTS {table} (
   lock_key   bytea PRIMARY KEY,
   version    text NOT NULL,
@@ -54,12 +60,14 @@ var postgresSyntax = syntax{
   written_us bigint NOT NULL
 )`,
 	insert: `INSERT INTO {table} ({columns}) SELECT ?, ?, ?, ?, ?, ?, {now}
-		WHERE NOT EXISTS (SELECT 1 FROM {table} WHERE lock_key = '' AND token >= ?)
+		WHERE NOT EXISTS (SELECT 1 FROM {table} WHERE lock_key = '' AND token >= ?) AND {mayWrite}
 		ON CONFLICT DO NOTHING`,
 	raiseFloor: `INSERT INTO {table} AS stored ({columns}) VALUES ('', '', '', '', ?, 0, 0)
 		ON CONFLICT (lock_key) DO UPDATE SET token = GREATEST(stored.token, ?)`,
-	settings: `SELECT true, current_setting('transaction_read_only') = 'off',
-		current_setting('synchronous_commit') <> 'off', current_setting('fsync') = 'on'`,
+	settings: `SELECT name, setting FROM pg_settings WHERE name IN ('synchronous_commit', 'fsync')`,
+	activity: `SELECT left(query, 40) FROM pg_stat_activity
+		WHERE state = 'active' AND wait_event_type IS DISTINCT FROM 'Client' AND query LIKE '/* locker %'`,
+	trustFor:   postgresTrust,
 	durability: "synchronous_commit=on and fsync=on",
 }
 
@@ -67,6 +75,9 @@ var mysqlSyntax = syntax{
 	defaultTable: "locker_leases",
 	quote:        "`",
 	now:          `TIMESTAMPDIFF(MICROSECOND, '1970-01-01 00:00:00', UTC_TIMESTAMP(6))`,
+	empty:        `X''`,
+	byKey:        "FORCE INDEX (PRIMARY)",
+	limit:        "LIMIT 1000",
 	create: `CREATE TABLE IF NOT EXISTS {table} (
   lock_key   VARBINARY(512) PRIMARY KEY,
   version    VARBINARY(64) NOT NULL,
@@ -76,12 +87,14 @@ var mysqlSyntax = syntax{
   ttl_ns     BIGINT NOT NULL,
   written_us BIGINT NOT NULL
 ) ENGINE=InnoDB`,
-	insert: `INSERT IGNORE INTO {table} ({columns}) SELECT ?, ?, ?, ?, ?, ?, {now} FROM DUAL
-		WHERE NOT EXISTS (SELECT 1 FROM {table} WHERE lock_key = '' AND token >= ?)`,
-	raiseFloor: `INSERT INTO {table} ({columns}) VALUES ('', '', '', '', ?, 0, 0)
+	insert: `INSERT IGNORE INTO {table} ({columns}) SELECT ?, ?, {text}, {text}, ?, ?, {now} FROM DUAL
+		WHERE NOT EXISTS (SELECT 1 FROM {table} WHERE lock_key = {empty} AND token >= ?) AND {mayWrite}`,
+	raiseFloor: `INSERT INTO {table} ({columns}) SELECT {empty}, {empty}, {empty}, {empty}, ?, 0, 0 FROM DUAL WHERE {mayWrite}
 		ON DUPLICATE KEY UPDATE token = GREATEST(token, ?)`,
-	settings: `SELECT @@autocommit = 1, CONCAT(@@read_only) IN ('0', 'OFF'),
-		@@innodb_flush_log_at_trx_commit IN (1, 3), @@log_bin = 0 OR @@sync_binlog = 1`,
+	settings: `SHOW VARIABLES WHERE Variable_name IN ('in_transaction', 'innodb_flush_log_at_trx_commit',
+		'log_bin', 'sync_binlog', 'binlog_format', 'sql_log_bin', 'wsrep_on')`,
+	activity:   "SHOW PROCESSLIST",
+	trustFor:   mysqlTrust,
 	durability: "innodb_flush_log_at_trx_commit=1 and sync_binlog=1",
 }
 
@@ -90,7 +103,9 @@ const columns = "lock_key, version, request_id, holder, token, ttl_ns, written_u
 // statements is the SQL for one table.
 type statements struct {
 	syntax
-	table string // quoted
+	trust
+	schema, name string // of the table; the schema may be empty
+	table        string // both, quoted
 
 	get, update, list, expired string
 }
@@ -100,6 +115,7 @@ var (
 	errDialect = errors.New("unknown dialect: use sqlbackend.Postgres or sqlbackend.MySQL")
 )
 
+// statements returns the templates for a table.
 func (d Dialect) statements(table string) (statements, error) {
 	var s statements
 	switch d {
@@ -117,31 +133,67 @@ func (d Dialect) statements(table string) (statements, error) {
 	if !tableName.MatchString(table) {
 		return statements{}, errors.New("invalid table: want name or schema.name, each of 1 to 63 letters, digits, _ or -")
 	}
-	s.table = s.quote + strings.ReplaceAll(table, ".", s.quote+"."+s.quote) + s.quote
-	s.create, s.insert, s.raiseFloor = s.expand(s.create), s.expand(s.insert), s.expand(s.raiseFloor)
-
-	// The constant row supplies the time when the table has neither the key nor a floor.
-	s.get = s.expand(`SELECT {columns}, {now} FROM {table} WHERE lock_key IN (?, '')
-		UNION ALL SELECT '', '', '', '', 0, 0, 0, {now}`)
-	s.update = s.expand(`UPDATE {table}
-		SET version = ?, request_id = ?, holder = ?, token = ?, ttl_ns = ?, written_us = {now}
-		WHERE lock_key = ? AND version = ?`)
-	s.list = s.expand(`SELECT {columns}, {now} FROM {table}
-		WHERE lock_key > ? AND ttl_ns > 0 ORDER BY lock_key LIMIT ?`)
-	s.expired = s.expand(`SELECT {columns}, {now} FROM {table}
-		WHERE lock_key <> '' AND written_us + ttl_ns / 1000 < (SELECT {now} - ?) LIMIT ?`)
+	if s.name = table; strings.Contains(table, ".") {
+		s.schema, s.name, _ = strings.Cut(table, ".")
+	}
 	return s, nil
 }
 
-// delete takes n keys and then n versions. Versions are random, so each matches only its own key.
-func (s *statements) delete(n int) string {
-	list := "(?" + strings.Repeat(", ?", n-1) + ")"
-	return s.expand("DELETE FROM {table} WHERE lock_key IN " + list + " AND version IN " + list)
+func (s statements) qualify(name string) string {
+	if s.schema == "" {
+		return s.quote + name + s.quote
+	}
+	return s.quote + strings.ReplaceAll(s.schema, s.quote, s.quote+s.quote) + s.quote + "." + s.quote + name + s.quote
 }
 
-// expand turns a template into a statement.
+// expanded returns a copy of s in which the templates have become statements.
+func (s statements) expanded() statements {
+	s.table = s.qualify(s.name)
+	s.create, s.insert, s.raiseFloor = s.expand(s.create), s.expand(s.insert), s.expand(s.raiseFloor)
+
+	// The constant row supplies the time when the table has neither the key nor a floor.
+	s.get = s.expand(`SELECT {entry} FROM {table} WHERE lock_key IN ({text}, {empty})
+		UNION ALL SELECT {empty}, {empty}, {empty}, {empty}, 0, 0, 0, {now}, {state} LIMIT 3`)
+	s.update = s.expand(`UPDATE {table}
+		SET version = ?, request_id = {text}, holder = {text}, token = ?, ttl_ns = ?, written_us = {now}
+		WHERE lock_key = ? AND version = ? AND {mayWrite}`)
+	s.list = s.expand(`SELECT {entry} FROM {table} WHERE lock_key > {text} AND ttl_ns > 0 ORDER BY lock_key LIMIT ?`)
+	s.expired = s.expand(`SELECT {entry} FROM {table}
+		WHERE lock_key <> {empty} AND written_us + ttl_ns / 1000 < (SELECT {now} - ?) LIMIT ?`)
+	return s
+}
+
+func placeholders(n int) string { return "(?" + strings.Repeat(", ?", n-1) + ")" }
+
+// renew takes a version, n keys, and then the key, request ID, token and TTL of each.
+// A statement that has waited for a row keeps its old time, hence GREATEST.
+func (s *statements) renew(n int) string {
+	return s.expand(`UPDATE {table} {byKey} SET version = ?, written_us = GREATEST(written_us, {now})
+		WHERE lock_key IN ` + placeholders(n) + ` AND written_us + ttl_ns / 1000 > {now} AND {mayWrite}
+		AND CASE lock_key` + strings.Repeat(" WHEN ? THEN request_id = ? AND token = ? AND ttl_ns = ?", n) + ` END`)
+}
+
+// read takes n keys.
+func (s *statements) read(n int) string {
+	return s.expand(`SELECT {entry} FROM {table} WHERE lock_key IN ` + placeholders(n) + ` LIMIT ` + strconv.Itoa(n))
+}
+
+// delete takes n keys and then their n versions. Rows share a version only if one statement wrote
+// them, so a key cannot later get a version that another had when both were read.
+func (s *statements) delete(n int) string {
+	return s.expand("DELETE FROM {table} WHERE lock_key IN " + placeholders(n) + " AND version IN " + placeholders(n) + " AND {mayWrite} {limit}")
+}
+
+// expand turns a template into a statement. {text} is an argument that may be empty.
 func (s *statements) expand(template string) string {
-	text := strings.NewReplacer("{table}", s.table, "{columns}", columns, "{now}", s.now).Replace(template)
+	optional := "COALESCE(?, " + s.empty + ")"
+	if s.numbered {
+		optional = "?"
+	}
+	text := strings.NewReplacer(
+		"{table}", s.table, "{columns}", columns, "{entry}", columns+", "+s.now+", "+s.state, "{now}", s.now,
+		"{empty}", s.empty, "{text}", optional, "{byKey}", s.byKey, "{limit}", s.limit, "{state}", s.state, "{mayWrite}", s.mayWrite,
+	).Replace(template)
 	if !s.numbered {
 		return text
 	}

@@ -14,7 +14,7 @@
 //	import _ "github.com/locker/locker/sqlbackend/postgres" // postgres+table://user:password@host/db
 //	import _ "github.com/locker/locker/sqlbackend/mysql"    // mysql://user:password@host/db
 //
-// The [manual] covers parameters, permissions, pools and the table's format.
+// The [manual] covers parameters, permissions and pools.
 //
 // [manual]: https://github.com/locker/locker/blob/main/docs/sql.md
 package sqlbackend

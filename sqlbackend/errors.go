@@ -1,116 +1,117 @@
 package sqlbackend
 
 import (
-	"database/sql/driver"
 	"errors"
 	"fmt"
-	"io"
-	"net"
 	"regexp"
 	"strings"
 
-	"github.com/locker/locker/internal/backend"
+	"github.com/locker/locker/internal/backend/pgerr"
 )
 
-// errorKind says what to do about a driver's error.
-type errorKind int
+// mysqlKinds sorts the error numbers of MySQL and MariaDB into the same kinds as PostgreSQL's errors.
+// The names are those that the servers' perror program prints.
+var mysqlKinds = map[string]pgerr.Kind{
+	"1020": pgerr.RolledBack, // ER_CHECKREAD
+	"1213": pgerr.RolledBack, // ER_LOCK_DEADLOCK
+	"1412": pgerr.RolledBack, // ER_TABLE_DEF_CHANGED
+	"1615": pgerr.RolledBack, // ER_NEED_REPREPARE
+	"3101": pgerr.RolledBack, // ER_TRANSACTION_ROLLBACK_DURING_COMMIT
 
-const (
-	other            errorKind = iota
-	rolledBack                 // the statement had no effect and can be repeated
-	brokenConnection           // the outcome is unknown, and another connection may work
-	outage
-	readOnly // probably a former primary
-	missingTable
-	denied
-	preparedStatement // a transaction pooler has separated it from its session
-)
+	"1040": pgerr.Busy, // ER_CON_COUNT_ERROR
+	"1114": pgerr.Busy, // ER_RECORD_FILE_FULL
+	"1135": pgerr.Busy, // ER_CANT_CREATE_THREAD
+	"1203": pgerr.Busy, // ER_TOO_MANY_USER_CONNECTIONS
+	"1205": pgerr.Busy, // ER_LOCK_WAIT_TIMEOUT
+	"1206": pgerr.Busy, // ER_LOCK_TABLE_FULL
+	"1226": pgerr.Busy, // ER_USER_LIMIT_REACHED
+	"1461": pgerr.Busy, // ER_MAX_PREPARED_STMT_COUNT_REACHED
+	"1637": pgerr.Busy, // ER_TOO_MANY_CONCURRENT_TRXS
 
-// kinds is keyed by PostgreSQL's SQLSTATE and by MySQL's error number.
-var kinds = map[string]errorKind{
-	"40001": rolledBack,        // serialization_failure
-	"40P01": rolledBack,        // deadlock_detected
-	"57P01": brokenConnection,  // admin_shutdown
-	"57P02": brokenConnection,  // crash_shutdown
-	"57P05": brokenConnection,  // idle_session_timeout
-	"57P03": outage,            // cannot_connect_now
-	"53300": outage,            // too_many_connections
-	"55P03": outage,            // lock_not_available
-	"57014": outage,            // query_canceled
-	"25006": readOnly,          // read_only_sql_transaction
-	"42P01": missingTable,      // undefined_table
-	"42501": denied,            // insufficient_privilege
-	"26000": preparedStatement, // invalid_sql_statement_name
-	"42P05": preparedStatement, // duplicate_prepared_statement
+	"1036": pgerr.ReadOnly, // ER_OPEN_AS_READONLY
+	"1047": pgerr.ReadOnly, // ER_UNKNOWN_COM_ERROR, from a Galera node without a quorum
+	"1290": pgerr.ReadOnly, // ER_OPTION_PREVENTS_STATEMENT
+	"1792": pgerr.ReadOnly, // ER_CANT_EXECUTE_IN_READ_ONLY_TRANSACTION
+	"1836": pgerr.ReadOnly, // ER_READ_ONLY_MODE
+	"1874": pgerr.ReadOnly, // ER_INNODB_READ_ONLY
+	"3032": pgerr.ReadOnly, // ER_SERVER_OFFLINE_MODE
 
-	"1020": rolledBack,       // ER_CHECKREAD
-	"1213": rolledBack,       // ER_LOCK_DEADLOCK
-	"1053": brokenConnection, // ER_SERVER_SHUTDOWN
-	"1927": brokenConnection, // ER_CONNECTION_KILLED
-	"4031": brokenConnection, // ER_CLIENT_INTERACTION_TIMEOUT
-	"1040": outage,           // ER_CON_COUNT_ERROR
-	"1203": outage,           // ER_TOO_MANY_USER_CONNECTIONS
-	"1205": outage,           // ER_LOCK_WAIT_TIMEOUT
-	"1226": outage,           // ER_USER_LIMIT_REACHED
-	"1792": readOnly,         // ER_CANT_EXECUTE_IN_READ_ONLY_TRANSACTION
-	"1836": readOnly,         // ER_READ_ONLY_MODE
-	"1290": readOnly,         // ER_OPTION_PREVENTS_STATEMENT
-	"1146": missingTable,     // ER_NO_SUCH_TABLE
-	"1142": denied,           // ER_TABLEACCESS_DENIED_ERROR
+	"1021": pgerr.Interrupted, // ER_DISK_FULL
+	"1037": pgerr.Interrupted, // ER_OUTOFMEMORY
+	"1041": pgerr.Interrupted, // ER_OUT_OF_RESOURCES
+	"1180": pgerr.Interrupted, // ER_ERROR_DURING_COMMIT
+	"1317": pgerr.Interrupted, // ER_QUERY_INTERRUPTED
+	"1969": pgerr.Interrupted, // ER_STATEMENT_TIMEOUT
+	"3024": pgerr.Interrupted, // ER_QUERY_TIMEOUT
+	"3100": pgerr.Interrupted, // ER_RUN_HOOK_ERROR
+
+	"1053": pgerr.Disconnected, // ER_SERVER_SHUTDOWN
+	"1152": pgerr.Disconnected, // ER_ABORTING_CONNECTION
+	"1158": pgerr.Disconnected, // ER_NET_READ_ERROR
+	"1159": pgerr.Disconnected, // ER_NET_READ_INTERRUPTED
+	"1160": pgerr.Disconnected, // ER_NET_ERROR_ON_WRITE
+	"1161": pgerr.Disconnected, // ER_NET_WRITE_INTERRUPTED
+	"1927": pgerr.Disconnected, // ER_CONNECTION_KILLED
+	"3169": pgerr.Disconnected, // ER_SESSION_WAS_KILLED
+	"4031": pgerr.Disconnected, // ER_CLIENT_INTERACTION_TIMEOUT
+
+	"1146": pgerr.MissingTable, // ER_NO_SUCH_TABLE
+	"1142": pgerr.Denied,       // ER_TABLEACCESS_DENIED_ERROR
 }
 
-// postgresError is implemented by the errors of pgx and lib/pq.
-type postgresError interface {
-	error
-	SQLState() string
+// go-sql-driver/mysql's errors have no method for their number, and this package must not import a driver.
+var mysqlError = regexp.MustCompile(`\bError (\d{4})\b`)
+
+func mysqlNumber(err error) string {
+	if m := mysqlError.FindStringSubmatch(err.Error()); m != nil && pgerr.Code(err) == "" {
+		return m[1]
+	}
+	return ""
 }
 
 var (
-	// go-sql-driver/mysql's errors have no such method, and this package must not import a driver.
-	mysqlNumber = regexp.MustCompile(`\bError (\d{4})\b`)
-	// PgBouncer uses one code for outages and bad passwords.
-	poolerOutage = regexp.MustCompile(`no more connections|cannot connect|server (login|conn|shutting)|_timeout \(`)
+	errReadOnly = errors.New("the server is read-only: connect to the primary")
+	errUnfit    = errors.New("autocommit is off, a transaction is open or replication is off on the pool's connections: " +
+		"add autocommit=1 to the data source name, or give the locks a pool of their own")
 )
 
-func classify(err error) errorKind {
-	if err == nil {
-		return other
-	}
-	if pg, ok := errors.AsType[postgresError](err); ok {
-		if pg.SQLState() == "08P01" && poolerOutage.MatchString(pg.Error()) {
-			return outage
-		}
-		return kinds[pg.SQLState()]
-	}
-	if number := mysqlNumber.FindStringSubmatch(err.Error()); number != nil {
-		return kinds[number[1]]
-	}
-	op, isNet := errors.AsType[*net.OpError](err)
-	_, isDNS := errors.AsType[*net.DNSError](err)
-	switch {
-	case isDNS, isNet && op.Op == "dial":
-		return outage
-	case isNet && op.Op != "remote error", // not a TLS alert
-		errors.Is(err, driver.ErrBadConn), errors.Is(err, io.EOF), errors.Is(err, io.ErrUnexpectedEOF),
-		strings.HasSuffix(err.Error(), "invalid connection"), strings.HasSuffix(err.Error(), "conn closed"):
-		return brokenConnection
-	}
-	return other
+// isUnfit reports whether a statement had no effect because of its session's state.
+func isUnfit(err error) bool {
+	const inTransaction = "1568" // ER_CANT_CHANGE_TX_CHARACTERISTICS
+	return err != nil && (errors.Is(err, errUnfit) || mysqlNumber(err) == inTransaction)
 }
 
-// explain marks an outage, and adds the remedy to an error in the set-up.
-func (s *store) explain(err error) error {
+func classify(err error) pgerr.Kind {
+	switch {
+	case err == nil:
+		return pgerr.Other
+	case errors.Is(err, errReadOnly):
+		return pgerr.ReadOnly
+	case errors.Is(err, errDead), strings.HasSuffix(err.Error(), "invalid connection"):
+		return pgerr.Disconnected
+	case mysqlNumber(err) != "":
+		return mysqlKinds[mysqlNumber(err)]
+	}
+	return pgerr.Classify(err)
+}
+
+// explain adds the remedy to an error in the set-up of a table.
+func explain(err error, table, create string) error {
 	switch classify(err) {
-	case brokenConnection, outage, readOnly:
-		return backend.Unavailable(err)
-	case missingTable, denied:
+	case pgerr.MissingTable, pgerr.Denied:
 		return fmt.Errorf("%w; have an administrator run: %s; GRANT SELECT, INSERT, UPDATE, DELETE ON %s TO <user>",
-			err, oneLine(s.sql.create), s.sql.table)
-	case preparedStatement:
+			err, oneLine(create), table)
+	case pgerr.RowSecurity:
+		return fmt.Errorf("%w; %s", err, rowSecurityAdvice(table))
+	case pgerr.PreparedStatement:
 		return fmt.Errorf("%w; behind a transaction pooler, open the database with default_query_exec_mode=exec", err)
 	default:
 		return err
 	}
+}
+
+func rowSecurityAdvice(table string) string {
+	return "with row-level security, the user needs: CREATE POLICY locker ON " + table + " TO <user> USING (true)"
 }
 
 func oneLine(statement string) string { return strings.Join(strings.Fields(statement), " ") }

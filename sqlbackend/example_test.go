@@ -70,6 +70,40 @@ func ExampleGuard() {
 	// true
 }
 
+func ExampleInTx() {
+	ctx := context.Background()
+	db, err := sql.Open("pgx", databaseURL)
+	if err != nil {
+		log.Fatal(err)
+	}
+	defer db.Close()
+	backend, err := sqlbackend.New(ctx, db, sqlbackend.Postgres, sqlbackend.Options{})
+	if err != nil {
+		log.Fatal(err)
+	}
+	defer backend.Close()
+	rec, err := backend.ClaimRecord(ctx, "import", 7) // pass lock.Token()
+	if err != nil {
+		log.Fatal(err)
+	}
+
+	tx, err := db.BeginTx(ctx, nil)
+	if err != nil {
+		log.Fatal(err)
+	}
+	// The imported rows go here. They commit together with the progress.
+	rec.Value, rec.Seq = []byte("row 1000"), rec.Seq+1
+	if err := backend.WriteRecordTx(ctx, sqlbackend.InTx(tx), rec); err != nil {
+		log.Fatal(errors.Join(err, tx.Rollback()))
+	}
+	if err := tx.Commit(); err != nil {
+		log.Fatal(err)
+	}
+	rec, err = backend.ReadRecord(ctx, "import")
+	fmt.Println(string(rec.Value), err)
+	// Output: row 1000 <nil>
+}
+
 func ExampleSchema() {
 	schema, err := sqlbackend.Schema(sqlbackend.Postgres, "jobs.locks")
 	if err != nil {

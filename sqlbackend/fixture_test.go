@@ -48,9 +48,39 @@ func startPostgres(t *testing.T, args ...string) database {
 
 func startMariaDB(t *testing.T, args ...string) database {
 	t.Helper()
-	server := servertest.MariaDB(t, servertest.MariaDBOptions{Args: args})
+	return mysqlDatabase(t, servertest.MariaDB(t, servertest.MariaDBOptions{Args: args}))
+}
+
+// startMySQL makes the test a long one, because MySQL takes seconds to start.
+func startMySQL(t *testing.T, args ...string) database {
+	t.Helper()
+	servertest.Long(t)
+	return mysqlDatabase(t, servertest.MySQL(t, args...))
+}
+
+func mysqlDatabase(t *testing.T, server *servertest.Server) database {
+	t.Helper()
 	db := openDB(t, "mysql", "root@tcp("+server.Addr+")/test?autocommit=1&clientFoundRows=true")
 	return database{DB: db, server: server, dialect: sqlbackend.MySQL, url: server.URL}
+}
+
+type starter func(t *testing.T, args ...string) database
+
+var (
+	mysqlServers = map[string]starter{"MariaDB": startMariaDB, "MySQL": startMySQL}
+	allServers   = map[string]starter{"Postgres": startPostgres, "MariaDB": startMariaDB, "MySQL": startMySQL}
+)
+
+// each runs the test in parallel on a new server of each kind.
+func each(t *testing.T, servers map[string]starter, test func(*testing.T, database)) {
+	t.Helper()
+	t.Parallel()
+	for name, start := range servers {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			test(t, start(t))
+		})
+	}
 }
 
 // These defaults must make no difference.
@@ -106,12 +136,7 @@ func acquire(t *testing.T, l locker.Locker, key string) locker.Lease {
 	return lease
 }
 
-func check(t *testing.T, err error) {
-	t.Helper()
-	if err != nil {
-		t.Fatal(err)
-	}
-}
+var check = servertest.Must
 
 func wantError(t *testing.T, err error, text string) {
 	t.Helper()

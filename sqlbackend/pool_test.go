@@ -1,8 +1,11 @@
 package sqlbackend_test
 
 import (
+	"context"
 	"errors"
+	"net"
 	"strconv"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -11,45 +14,171 @@ import (
 	"github.com/locker/locker"
 	"github.com/locker/locker/conformance"
 	"github.com/locker/locker/internal/servertest"
+	"github.com/locker/locker/sqlbackend"
 )
 
-func TestLocksSurviveSilentlyDroppedConnections(t *testing.T) {
-	servertest.Long(t)
-	t.Parallel()
-	const ttl = 6 * time.Second
-	d := startPostgres(t)
+func newNetwork(t *testing.T) *conformance.Network {
+	t.Helper()
 	network := conformance.NewNetwork()
 	t.Cleanup(func() { _ = network.Close() })
-	var dropped atomic.Bool
-	network.LabelBy(func([]byte) string {
-		if dropped.Load() {
-			return "new"
-		}
-		return "old"
-	})
-	var locks []*locker.Lock
-	for _, count := range []int{1, 20} { // renewals take some of the dead connections, or all
-		b := open(t, d.url, locker.Config{Dial: network.DialContext})
-		var fill sync.WaitGroup
-		for range 50 {
-			fill.Go(func() { _, _ = b.Inspect(t.Context(), "k") })
-		}
-		fill.Wait()
-		client, err := locker.New(b, locker.WithTTL(ttl))
-		check(t, err)
-		defer client.Close()
-		for range count {
-			lock, err := client.Acquire(t.Context(), strconv.Itoa(len(locks)))
-			check(t, err)
-			locks = append(locks, lock)
-		}
+	return network
+}
+
+// hold acquires n locks with the default TTL.
+func hold(t *testing.T, b *sqlbackend.Backend, n int) []*locker.Lock {
+	t.Helper()
+	client, err := locker.New(b, locker.WithReleaseTimeout(time.Second))
+	check(t, err)
+	t.Cleanup(func() { _ = client.Close() })
+	locks, errs := make([]*locker.Lock, n), make([]error, 8)
+	var workers sync.WaitGroup
+	for w := range errs {
+		workers.Go(func() {
+			for i := w; i < n && errs[w] == nil; i += len(errs) {
+				locks[i], errs[w] = client.Acquire(t.Context(), "held"+strconv.Itoa(i))
+			}
+		})
 	}
-	dropped.Store(true)
-	network.Cut("old")
-	time.Sleep(ttl)
+	workers.Wait()
+	check(t, errors.Join(errs...))
+	return locks
+}
+
+// awaitRenewal waits until each lock has been renewed by a request that was sent after this call.
+func awaitRenewal(t *testing.T, locks []*locker.Lock) {
+	t.Helper()
+	now := time.Now()
 	for _, lock := range locks {
-		check(t, lock.Err())
+		for lock.Deadline().Sub(now) < 14*time.Second {
+			check(t, lock.Err())
+			time.Sleep(10 * time.Millisecond)
+		}
 	}
+}
+
+// pester makes calls that time out, for d.
+func pester(ctx context.Context, b *sqlbackend.Backend, d time.Duration) {
+	var callers sync.WaitGroup
+	for i := range 16 {
+		callers.Go(func() {
+			for start := time.Now(); time.Since(start) < d; time.Sleep(20 * time.Millisecond) {
+				ctx, cancel := context.WithTimeout(ctx, 200*time.Millisecond)
+				_, _ = b.Acquire(ctx, request("pester"+strconv.Itoa(i)))
+				cancel()
+			}
+		})
+	}
+	callers.Wait()
+}
+
+// lockTable blocks writes to the lock table until unlock is called or the test ends.
+func (d database) lockTable(t *testing.T) (unlock func()) {
+	t.Helper()
+	tx, err := d.BeginTx(t.Context(), nil)
+	check(t, err)
+	statement := "LOCK TABLE locker_leases"
+	if d.dialect == sqlbackend.MySQL {
+		statement = "UPDATE locker_leases SET token = token + 0"
+	}
+	_, err = tx.ExecContext(t.Context(), statement)
+	check(t, err)
+	return func() { check(t, tx.Rollback()) }
+}
+
+// running counts the backends' statements on the server.
+func (d database) running(t *testing.T) int {
+	t.Helper()
+	if d.dialect == sqlbackend.MySQL {
+		return d.count(t, "information_schema.processlist WHERE info LIKE '/* locker%'")
+	}
+	return d.count(t, "pg_stat_activity WHERE state = 'active' AND query LIKE '/* locker%'")
+}
+
+func TestLockedTableStaysWithinMaxConns(t *testing.T) {
+	servertest.Long(t)
+	each(t, allServers, func(t *testing.T, d database) {
+		urls := []string{d.url}
+		if d.dialect == sqlbackend.Postgres {
+			urls = append(urls, tableURL(servertest.PgBouncer(t, d.server, "transaction", "default_pool_size = 10")))
+		}
+		var backends []*sqlbackend.Backend
+		for _, url := range urls {
+			backends = append(backends, open(t, url, locker.Config{}))
+		}
+		d.lockTable(t)
+		var load sync.WaitGroup
+		for _, b := range backends {
+			load.Go(func() { pester(t.Context(), b, 3500*time.Millisecond) })
+		}
+		load.Wait()
+		if n, most := d.running(t), 8*len(urls); n == 0 || n > most {
+			t.Errorf("the server is running %d statements, want 1 to %d", n, most)
+		}
+		for _, b := range backends {
+			check(t, b.Close())
+		}
+		for start := time.Now(); d.running(t) > 0; time.Sleep(100 * time.Millisecond) {
+			if time.Since(start) > 30*time.Second {
+				t.Fatal("the statements of a closed backend are still waiting")
+			}
+		}
+	})
+}
+
+// Connections that are made during the outage never get a reply either.
+func TestRecoversAfterSilentFailover(t *testing.T) {
+	servertest.Long(t)
+	each(t, allServers, func(t *testing.T, d database) {
+		old := newNetwork(t)
+		var current atomic.Pointer[conformance.Network]
+		current.Store(old)
+		b := open(t, d.url, locker.Config{Dial: func(ctx context.Context, network, addr string) (net.Conn, error) {
+			return current.Load().DialContext(ctx, network, addr)
+		}})
+		locks := hold(t, b, 20)
+		old.Hang()
+		pester(t.Context(), b, 3*time.Second)
+		current.Store(newNetwork(t))
+		awaitRenewal(t, locks)
+		acquire(t, b, "new")
+	})
+}
+
+func TestSecondHostTakesOver(t *testing.T) {
+	servertest.Long(t)
+	t.Parallel()
+	d := startPostgres(t)
+	first, second := newNetwork(t), newNetwork(t)
+	b := open(t, strings.Replace(d.url, d.server.Addr, "h1:1,h2:1", 1), locker.Config{
+		Dial: func(ctx context.Context, network, addr string) (net.Conn, error) {
+			if addr == "h1:1" {
+				return first.DialContext(ctx, network, d.server.Addr)
+			}
+			return second.DialContext(ctx, network, d.server.Addr)
+		},
+	})
+	locks := hold(t, b, 20)
+	first.Hang()
+	time.Sleep(time.Second)
+	awaitRenewal(t, locks)
+	dials := first.Stats().Dials
+	pester(t.Context(), b, 200*time.Millisecond)
+	if more := first.Stats().Dials - dials; more > 0 {
+		t.Errorf("%d more connections tried the silent host", more)
+	}
+}
+
+// This is what a process finds after it was frozen.
+func TestFirstCallReplacesDeadConnections(t *testing.T) {
+	each(t, allServers, func(t *testing.T, d database) {
+		network := newNetwork(t)
+		network.LabelBy(func([]byte) string { return "old" })
+		b := open(t, d.url, locker.Config{Dial: network.DialContext})
+		pester(t.Context(), b, 50*time.Millisecond)
+		network.LabelBy(func([]byte) string { return "new" })
+		network.Cut("old")
+		acquire(t, b, "k")
+	})
 }
 
 func TestPoolLeavesReadOnlyServer(t *testing.T) {
@@ -59,9 +188,8 @@ func TestPoolLeavesReadOnlyServer(t *testing.T) {
 	b := open(t, d.url+"&application_name=locks", locker.Config{})
 	d.exec(t, "ALTER ROLE postgres SET default_transaction_read_only = on")
 	d.exec(t, "SELECT pg_terminate_backend(pid, 5000) FROM pg_stat_activity WHERE application_name = 'locks'")
-	if _, err := b.Acquire(t.Context(), request("k")); !errors.Is(err, locker.ErrUnavailable) {
-		t.Errorf("Acquire on a read-only server returned %v, want ErrUnavailable", err)
-	}
+	_, err := b.Acquire(t.Context(), request("k"))
+	wantOutage(t, err)
 	d.exec(t, "ALTER ROLE postgres RESET default_transaction_read_only")
 	acquire(t, b, "k")
 }

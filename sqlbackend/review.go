@@ -5,22 +5,8 @@ import (
 
 	"github.com/locker/locker"
 	"github.com/locker/locker/internal/backend"
+	"github.com/locker/locker/internal/backend/pgerr"
 )
-
-// settings holds the server settings that affect locks.
-type settings struct {
-	autocommit bool
-	writable   bool
-	durable    bool // a commit waits until it is in the log
-	synced     bool // the server's other files are synced to disk too
-}
-
-func (s *store) settings(ctx context.Context) (got settings, err error) {
-	err = s.run(ctx, func(ctx context.Context) error {
-		return s.db.QueryRowContext(ctx, s.sql.settings).Scan(&got.autocommit, &got.writable, &got.durable, &got.synced)
-	})
-	return got, err
-}
 
 // Review implements [locker.Reviewer].
 func (b *Backend) Review(ctx context.Context) ([]locker.Finding, error) {
@@ -34,26 +20,48 @@ func (s *store) review(ctx context.Context) ([]locker.Finding, error) {
 		return nil, err
 	}
 	persistence := locker.Finding{Topic: "persistence", Message: "locks survive a crash"}
-	if !server.durable || !server.synced {
+	if server.unsynced() {
 		persistence.Severity = locker.SeverityWarning
 		persistence.Message = "a crash or power loss can free locks: set " + s.sql.durability
+	} else if !server.durable() {
+		persistence.Message = "unknown: the server does not report " + s.sql.durability
 	}
 	permissions := locker.Finding{Topic: "permissions", Message: "the user can read and write " + s.sql.table}
 	for _, probe := range []string{
 		"INSERT INTO {table} ({columns}) SELECT {columns} FROM {table} WHERE false",
-		"UPDATE {table} SET token = 0 WHERE false",
-		"DELETE FROM {table} WHERE false",
+		"UPDATE {table} SET token = 0 WHERE lock_key = {empty} AND token < 0 {limit}",
+		"DELETE FROM {table} WHERE lock_key = {empty} AND token < 0 {limit}",
 	} {
-		if err := s.exec(ctx, s.sql.expand(probe)); classify(err) == denied {
+		if err := s.exec(ctx, collecting, s.sql.expand(probe)); classify(err) == pgerr.Denied {
 			permissions.Severity, permissions.Message = locker.SeverityWarning, err.Error()
 		} else if err != nil {
 			return nil, err
 		}
 	}
-	return []locker.Finding{
+	if s.postgresSays(ctx, "SELECT row_security_active($1::text)", s.sql.table) {
+		permissions.Severity, permissions.Message = locker.SeverityWarning, rowSecurityAdvice(s.sql.table)
+	}
+	findings := []locker.Finding{
 		persistence,
 		permissions,
 		{Topic: "pooler", Message: "table locks use no session state, so a pooler is safe"},
 		{Topic: "replicas", Message: "not examined: a failover keeps locks only if replication is synchronous"},
-	}, nil
+	}
+	if s.postgresSays(ctx, "SELECT count(*) > 1 FROM pg_class WHERE relname = 'locker_guards'") {
+		findings = append(findings, locker.Finding{
+			Topic: "guards", Severity: locker.SeverityWarning,
+			Message: "several schemas have a table locker_guards: roles with different search paths do not fence each other",
+		})
+	}
+	return findings, nil
+}
+
+// postgresSays reports whether the server is PostgreSQL and the query returns true. A compatible
+// server may lack what the query needs, so an error counts as false.
+func (s *store) postgresSays(ctx context.Context, query string, args ...any) bool {
+	if !s.sql.numbered {
+		return false
+	}
+	rows, err := run(ctx, s.pool, collecting, func(c session) ([][]string, error) { return c.texts(query, args...) })
+	return err == nil && len(rows) == 1 && rows[0][0] == "true"
 }

@@ -2,6 +2,7 @@ package sqlbackend_test
 
 import (
 	"flag"
+	"runtime"
 	"strconv"
 	"sync"
 	"sync/atomic"
@@ -12,7 +13,41 @@ import (
 	"github.com/locker/locker/internal/servertest"
 )
 
-var oneOffKeys = flag.Int64("keys", 2000, "number of keys in TestOneOffKeysAreDeleted")
+var (
+	oneOffKeys = flag.Int64("keys", 2000, "number of keys in TestOneOffKeysAreDeleted")
+	heldLocks  = flag.Int("locks", 1000, "number of locks in TestHeldLocksSurviveStall")
+)
+
+// At this latency the pool could not renew the locks one by one.
+func TestHeldLocksSurviveStall(t *testing.T) {
+	servertest.Long(t)
+	each(t, allServers, func(t *testing.T, d database) {
+		network := newNetwork(t)
+		b := open(t, d.url, locker.Config{Dial: network.DialContext})
+		before := liveHeap()
+		locks := hold(t, b, *heldLocks)
+		network.Delay(25*time.Millisecond, 25*time.Millisecond)
+		awaitRenewal(t, locks)
+		check(t, d.server.Pause(t.Context()))
+		time.Sleep(4 * time.Second)
+		t.Logf("%d bytes of heap per lock, if no other test is running", (liveHeap()-before)/len(locks))
+		requests := network.Naming("/* locker")
+		check(t, d.server.Resume(t.Context()))
+		start := time.Now()
+		awaitRenewal(t, locks)
+		t.Logf("every lock was renewed within %v, with %d statements", time.Since(start), requests())
+		if n := requests(); n > int64(len(locks)) {
+			t.Errorf("renewing %d locks took %d statements", len(locks), n)
+		}
+	})
+}
+
+func liveHeap() int {
+	var stats runtime.MemStats
+	runtime.GC()
+	runtime.ReadMemStats(&stats)
+	return int(stats.HeapAlloc)
+}
 
 func TestOneOffKeysAreDeleted(t *testing.T) {
 	servertest.Long(t)

@@ -4,9 +4,13 @@ import (
 	"context"
 	"crypto/rand"
 	"database/sql"
+	"errors"
+	"math/bits"
+	"slices"
 	"time"
 
 	"github.com/locker/locker/casbackend"
+	"github.com/locker/locker/internal/backend"
 )
 
 const (
@@ -16,18 +20,20 @@ const (
 
 // store implements casbackend's interfaces. Every statement is its own transaction.
 type store struct {
-	db     *sql.DB
-	sql    statements
-	ownsDB bool
+	pool      *pool
+	sql       statements
+	records   recordSQL
+	mayCreate bool // tables
 }
 
 var (
 	_ casbackend.Lister  = (*store)(nil)
+	_ casbackend.Renewer = (*store)(nil)
 	_ casbackend.Deleter = (*store)(nil)
 )
 
 func (s *store) Get(ctx context.Context, key string) (casbackend.Entry, error) {
-	entries, err := s.query(ctx, s.sql.get, []byte(key))
+	entries, err := s.query(ctx, reading, s.sql.get, []byte(key))
 	var missing casbackend.Entry
 	for _, e := range entries {
 		if e.Key != floorKey {
@@ -38,23 +44,96 @@ func (s *store) Get(ctx context.Context, key string) (casbackend.Entry, error) {
 	return missing, err
 }
 
+// Put reports a conflict if the statement may not write. The Get that follows finds the reason.
 func (s *store) Put(ctx context.Context, key string, old casbackend.Version, rec casbackend.Record) (casbackend.Version, error) {
 	version, holder, token, ttl := rand.Text(), []byte(rec.Holder), int64(rec.Token), int64(rec.TTL)
-	var written bool
-	var err error
-	if old == "" {
-		written, err = s.swap(ctx, s.sql.insert, []byte(key), version, rec.ID, holder, token, ttl, token)
-	} else {
-		written, err = s.swap(ctx, s.sql.update, version, rec.ID, holder, token, ttl, []byte(key), string(old))
+	statement, args := s.sql.insert, []any{[]byte(key), version, rec.ID, holder, token, ttl, token}
+	if old != "" {
+		statement, args = s.sql.update, []any{version, rec.ID, holder, token, ttl, []byte(key), string(old)}
 	}
-	if err == nil && !written {
-		err = casbackend.ErrConflict
-	}
-	return casbackend.Version(version), err
+	var unknown bool // an earlier try may have changed the row
+	_, err := trusted(ctx, s, writing, func(c session) (int64, error) {
+		rows, err := c.exec(statement, args...)
+		switch {
+		case err != nil:
+			unknown = unknown || !classify(err).Refused()
+		case rows == 0 && unknown:
+			err = errUnconfirmed
+		case rows == 0:
+			err = casbackend.ErrConflict
+		}
+		return rows, err
+	})
+	return casbackend.Version(version), s.explain(err)
 }
 
+var errUnconfirmed = backend.Unavailable(errors.New("the connection broke during a write, which may have taken effect"))
+
+func (s *store) Renew(ctx context.Context, entries []casbackend.Entry) ([]casbackend.Version, error) {
+	n := padded(len(entries))
+	keys, records := make([]any, n), make([]any, 0, 4*n)
+	for i := range n {
+		e := entries[i%len(entries)]
+		keys[i] = []byte(e.Key)
+		records = append(records, keys[i], e.ID, int64(e.Token), int64(e.TTL))
+	}
+	entries = slices.Clone(entries)
+	versions, err := trusted(ctx, s, renewing, func(c session) ([]casbackend.Version, error) {
+		version := casbackend.Version(rand.Text())
+		rows, err := c.exec(s.sql.renew(n), slices.Concat([]any{string(version)}, keys, records)...)
+		versions := make([]casbackend.Version, len(entries))
+		switch {
+		case err != nil || rows == 0:
+			return versions, err
+		case rows == int64(len(entries)):
+			return slices.Repeat([]casbackend.Version{version}, len(entries)), nil
+		}
+		// MySQL has no RETURNING, so read which rows were written.
+		stored, err := c.entries(s.sql.read(n), keys...)
+		for i, e := range entries {
+			if slices.ContainsFunc(stored, func(got casbackend.Entry) bool {
+				return got.Key == e.Key && got.Version == version && got.ID == e.ID && got.Token == e.Token && got.TTL == e.TTL
+			}) {
+				versions[i] = version
+			}
+		}
+		return versions, err
+	})
+	return versions, s.explain(err)
+}
+
+// tokens returns the token of each key's holder, or 0 if it has none. As in casbackend, a lease is
+// held while its age is less than its TTL.
+func (s *store) tokens(ctx context.Context, keys []string) ([]uint64, error) {
+	if len(keys) == 0 {
+		return nil, nil
+	}
+	args := make([]any, padded(len(keys)))
+	for i := range args {
+		args[i] = []byte(keys[i%len(keys)])
+	}
+	entries, err := s.query(ctx, reading, s.sql.read(len(args)), args...)
+	if err != nil {
+		return nil, err
+	}
+	held := make(map[string]uint64, len(entries))
+	for _, e := range entries {
+		if max(0, e.Now.Sub(e.Written)) < e.TTL {
+			held[e.Key] = e.Token
+		}
+	}
+	tokens := make([]uint64, len(keys))
+	for i, key := range keys {
+		tokens[i] = held[key]
+	}
+	return tokens, nil
+}
+
+// padded rounds n up to a power of two, so that a driver has few different statements to prepare.
+func padded(n int) int { return 1 << bits.Len(uint(n-1)) }
+
 func (s *store) List(ctx context.Context, cursor string) (page []casbackend.Entry, next string, err error) {
-	page, err = s.query(ctx, s.sql.list, []byte(cursor), batchSize)
+	page, err = s.query(ctx, reading, s.sql.list, []byte(cursor), batchSize)
 	if len(page) == batchSize {
 		next = page[batchSize-1].Key
 	}
@@ -62,23 +141,66 @@ func (s *store) List(ctx context.Context, cursor string) (page []casbackend.Entr
 }
 
 func (s *store) Expired(ctx context.Context, age time.Duration) ([]casbackend.Entry, error) {
-	return s.query(ctx, s.sql.expired, age.Microseconds(), batchSize)
+	return s.query(ctx, collecting, s.sql.expired, age.Microseconds(), batchSize)
 }
 
 func (s *store) Delete(ctx context.Context, entries []casbackend.Entry, floor uint64) error {
-	if err := s.exec(ctx, s.sql.raiseFloor, int64(floor), int64(floor)); err != nil {
+	n := padded(len(entries))
+	args := make([]any, 2*n)
+	for i := range n {
+		e := entries[i%len(entries)]
+		args[i], args[n+i] = []byte(e.Key), string(e.Version)
+	}
+	if err := s.exec(ctx, collecting, s.sql.raiseFloor, int64(floor), int64(floor)); err != nil {
 		return err
 	}
-	args := make([]any, 2*len(entries))
-	for i, e := range entries {
-		args[i], args[len(entries)+i] = []byte(e.Key), string(e.Version)
+	// The row count does not show whether the statement was allowed to write.
+	if stored, err := s.Get(ctx, floorKey); err != nil || stored.Token < floor {
+		return err
 	}
-	return s.exec(ctx, s.sql.delete(len(entries)), args...)
+	return s.exec(ctx, collecting, s.sql.delete(n), args...)
 }
 
-func (s *store) Close() error {
-	if s.ownsDB {
-		return s.db.Close()
+func (s *store) Close() error { return s.pool.close() }
+
+func (s *store) explain(err error) error { return explain(err, s.sql.table, s.sql.create) }
+
+// trusted is like run, but first checks what a statement cannot check itself.
+func trusted[T any](ctx context.Context, s *store, p priority, send func(session) (T, error)) (T, error) {
+	return run(ctx, s.pool, p, func(c session) (zero T, _ error) {
+		if err := c.verify(s.sql.before...); err != nil {
+			return zero, err
+		}
+		return send(c)
+	})
+}
+
+// exec executes an idempotent statement.
+func (s *store) exec(ctx context.Context, p priority, statement string, args ...any) error {
+	_, err := trusted(ctx, s, p, func(c session) (int64, error) { return c.exec(statement, args...) })
+	return s.explain(err)
+}
+
+func (s *store) query(ctx context.Context, p priority, statement string, args ...any) ([]casbackend.Entry, error) {
+	entries, err := trusted(ctx, s, p, func(c session) ([]casbackend.Entry, error) { return c.entries(statement, args...) })
+	if err != nil {
+		return nil, s.explain(err)
 	}
-	return nil
+	return entries, nil
+}
+
+// entries executes a statement that selects {entry}.
+func (s session) entries(statement string, args ...any) (entries []casbackend.Entry, err error) {
+	err = s.query(func(rows *sql.Rows) error {
+		var e casbackend.Entry
+		var written, now int64
+		var state sessionState
+		if err := rows.Scan(&e.Key, &e.Version, &e.ID, &e.Holder, &e.Token, &e.TTL, &written, &now, &state); err != nil {
+			return err
+		}
+		e.Written, e.Now = time.UnixMicro(written), time.UnixMicro(now)
+		entries = append(entries, e)
+		return state.err()
+	}, statement, args...)
+	return entries, err
 }

@@ -1,6 +1,7 @@
 package mysql
 
 import (
+	"cmp"
 	"crypto/tls"
 	"crypto/x509"
 	"errors"
@@ -17,6 +18,11 @@ var sslModes = map[string]string{
 	"VERIFY_CA": "true", "VERIFY_IDENTITY": "true",
 }
 
+// mariaDBModes maps the sslMode of MariaDB's JDBC driver to ssl-mode.
+var mariaDBModes = map[string]string{
+	"DISABLE": "DISABLED", "TRUST": "REQUIRED", "VERIFY-CA": "VERIFY_CA", "VERIFY-FULL": "VERIFY_IDENTITY",
+}
+
 // tlsParams holds the TLS parameters that the driver lacks.
 type tlsParams struct {
 	files urlparam.TLS
@@ -25,12 +31,36 @@ type tlsParams struct {
 
 func (p *tlsParams) addTo(params urlparam.Set) {
 	p.files.AddTo(params)
-	params["ssl-mode"] = func(value string) error {
-		if p.mode = strings.ToUpper(value); sslModes[p.mode] == "" {
-			return errors.New("must be DISABLED, PREFERRED, REQUIRED, VERIFY_CA or VERIFY_IDENTITY")
+	params["ssl-mode"], params["sslMode"] = p.setMode, p.setMode
+	// JDBC drivers disagree about how much "true" verifies.
+	errAmbiguous := errors.New("is ambiguous: replace it with ssl-mode=REQUIRED, or with " +
+		"ssl-mode=VERIFY_IDENTITY to verify the server")
+	onlyFalse := func(value string) error {
+		if !strings.EqualFold(value, "false") {
+			return errAmbiguous
 		}
 		return nil
 	}
+	params["requireSSL"], params["verifyServerCertificate"] = onlyFalse, onlyFalse
+	params["useSSL"] = func(value string) error {
+		if err := onlyFalse(value); err != nil {
+			return err
+		}
+		return p.setMode("DISABLED")
+	}
+}
+
+func (p *tlsParams) setMode(value string) error {
+	mode := strings.ToUpper(value)
+	mode = cmp.Or(mariaDBModes[mode], mode)
+	switch {
+	case sslModes[mode] == "":
+		return errors.New("must be DISABLED, PREFERRED, REQUIRED, VERIFY_CA or VERIFY_IDENTITY")
+	case p.mode != "" && p.mode != mode:
+		return errors.New("sets the TLS mode twice: keep only ssl-mode")
+	}
+	p.mode = mode
+	return nil
 }
 
 func (p *tlsParams) apply(config *driver.Config) (err error) {

@@ -9,13 +9,17 @@
 package mysql
 
 import (
+	"cmp"
 	"context"
+	sqldriver "database/sql/driver"
 	"errors"
 	"fmt"
 	"maps"
 	"net/url"
 	"slices"
+	"strconv"
 	"strings"
+	"time"
 
 	driver "github.com/go-sql-driver/mysql"
 
@@ -30,12 +34,13 @@ func init() {
 	locker.Register("mariadb", open)
 }
 
-// ignored lists parameters of applications' URLs that do not affect locks.
-var ignored = []string{
-	"charset", "collation", "encoding", "loc", "time_zone", "serverTimezone", "serverVersion",
-	"sql_mode", "autocommit", "transaction_isolation", "tx_isolation",
-	"pool", "reconnect", "connection_limit", "pool_timeout",
-}
+// ignored lists session settings and options of JDBC drivers that do not affect locks.
+var ignored = strings.Fields(`
+	loc time_zone sql_mode autocommit transaction_isolation tx_isolation
+	serverTimezone connectionTimeZone useLegacyDatetimeCode zeroDateTimeBehavior tinyInt1isBit
+	useUnicode characterEncoding characterSetResults connectionCollation
+	allowPublicKeyRetrieval allowMultiQueries autoReconnect createDatabaseIfNotExist
+	rewriteBatchedStatements cachePrepStmts prepStmtCacheSize prepStmtCacheSqlLimit useServerPrepStmts`)
 
 func open(ctx context.Context, cfg locker.Config) (locker.Locker, error) {
 	settings, params := opener.New(cfg.Logger)
@@ -46,18 +51,33 @@ func open(ctx context.Context, cfg locker.Config) (locker.Locker, error) {
 	config.DialFunc = cfg.Dial
 	config.Logger = &driver.NopLogger{}
 	config.InterpolateParams = true // one round trip per statement
-	config.Params = map[string]string{"autocommit": "1"}
+	wait := strconv.Itoa(int(opener.LockWait.Seconds()))
+	config.Params = map[string]string{"autocommit": "1", "lock_wait_timeout": wait, "innodb_lock_wait_timeout": wait}
 	connector, err := driver.NewConnector(config)
 	if err != nil {
 		return nil, err
 	}
-	return settings.Open(ctx, connector, sqlbackend.MySQL)
+	return settings.Open(ctx, boundedConnector{connector, cmp.Or(config.Timeout, opener.ConnectTimeout)}, sqlbackend.MySQL)
+}
+
+// boundedConnector limits the handshake too. The driver's own timeout covers only the dial.
+type boundedConnector struct {
+	sqldriver.Connector
+	timeout time.Duration
+}
+
+func (c boundedConnector) Connect(ctx context.Context) (sqldriver.Conn, error) {
+	ctx, cancel := context.WithTimeout(ctx, c.timeout)
+	defer cancel()
+	return c.Connector.Connect(ctx)
 }
 
 func parseURL(u *url.URL, params urlparam.Set) (*driver.Config, error) {
-	var socket string
+	var socket, user, password string
 	var security tlsParams
 	params["socket"] = urlparam.String(&socket)
+	params["user"] = urlparam.String(&user)
+	params["password"] = urlparam.String(&password)
 	security.addTo(params)
 	config, err := parseQuery(u.Query(), params)
 	if err != nil {
@@ -65,9 +85,12 @@ func parseURL(u *url.URL, params urlparam.Set) (*driver.Config, error) {
 	}
 	addrs := urlparam.Addrs(u, "3306")
 	config.Net, config.Addr = "tcp", addrs[0]
-	config.User, config.DBName = u.User.Username(), strings.Trim(u.Path, "/")
-	config.Passwd, _ = u.User.Password()
+	urlPassword, _ := u.User.Password()
+	config.User, config.Passwd = cmp.Or(u.User.Username(), user), cmp.Or(urlPassword, password)
+	config.DBName = strings.Trim(u.Path, "/")
 	switch {
+	case user != "" && u.User.Username() != "", password != "" && urlPassword != "":
+		return nil, errors.New("the URL has credentials both before the host and as parameters")
 	case len(addrs) > 1:
 		return nil, errors.New("the URL has several hosts: name only the primary")
 	case config.DBName == "":
@@ -88,9 +111,9 @@ func parseQuery(query url.Values, params urlparam.Set) (*driver.Config, error) {
 	if err != nil {
 		return nil, err
 	}
-	for _, name := range ignored {
-		rest.Del(name)
-	}
+	maps.DeleteFunc(rest, func(name string, _ []string) bool {
+		return slices.Contains(ignored, name) || urlparam.IsFramework(name)
+	})
 	// The driver's errors quote a value but not its name, and it sends unknown parameters as SQL.
 	for _, name := range slices.Sorted(maps.Keys(rest)) {
 		if name != "strict" { // the driver panics on this one

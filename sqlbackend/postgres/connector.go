@@ -6,6 +6,8 @@ import (
 	"database/sql/driver"
 	"errors"
 	"net"
+	"slices"
+	"strings"
 	"sync/atomic"
 	"time"
 
@@ -14,20 +16,23 @@ import (
 	"github.com/jackc/pgx/v5/stdlib"
 
 	"github.com/locker/locker/internal/backend"
+	"github.com/locker/locker/sqlbackend/internal/opener"
 )
 
-// connector makes connections that send a statement in one round trip and keep no session state.
+// connector makes connections that send a statement in one round trip and leave no state on a pooler.
 //
 // After an interrupted statement, pgx sends a cancel request and drains the connection for up to
 // 15 seconds. The connector ends that when the database is closed. It also keeps cancel requests
 // away from poolers, because PgBouncer 1.18 exits if one of them is cut short.
 type connector struct {
-	driver.Connector
+	hosts   []driver.Connector
+	first   atomic.Int64 // the host to try first
 	netDial pgconn.DialFunc
 
 	lifetime context.Context
 	cancel   context.CancelFunc
 
+	limitLockWait  bool // the URL does not set lock_timeout
 	probed, direct atomic.Bool
 }
 
@@ -38,21 +43,74 @@ func newConnector(config pgx.ConnConfig) *connector {
 	c := &connector{netDial: config.DialFunc}
 	c.lifetime, c.cancel = context.WithCancel(context.Background())
 	config.DialFunc = c.dial
-	config.ConnectTimeout = cmp.Or(config.ConnectTimeout, 5*time.Second) // per host
+	c.limitLockWait = config.RuntimeParams["lock_timeout"] == "" && !strings.Contains(config.RuntimeParams["options"], "lock_timeout")
 	if config.DefaultQueryExecMode != pgx.QueryExecModeSimpleProtocol {
 		config.DefaultQueryExecMode = pgx.QueryExecModeExec
 	}
+	hosts, timeout := splitHosts(config), opener.ConnectTimeout
+	if len(hosts) > 1 {
+		timeout = 2 * time.Second // leaves time to renew on the next host
+	}
 	never := func(context.Context, stdlib.ShouldPingParams) bool { return false }
-	c.Connector = stdlib.GetConnector(config, stdlib.OptionShouldPing(never), stdlib.OptionAfterConnect(c.probe))
+	for _, host := range hosts {
+		host.ConnectTimeout = cmp.Or(host.ConnectTimeout, timeout)
+		c.hosts = append(c.hosts, stdlib.GetConnector(host, stdlib.OptionShouldPing(never), stdlib.OptionAfterConnect(c.setUp)))
+	}
 	return c
 }
 
-func (c *connector) Connect(ctx context.Context) (driver.Conn, error) {
-	conn, err := c.Connector.Connect(context.WithValue(ctx, connecting{}, true))
-	if errors.Is(err, pgconn.ErrReadOnlyConnection) {
-		err = backend.Unavailable(err) // no host is the primary yet
+// splitHosts returns a configuration for each host. A host may have fallbacks with other TLS settings.
+func splitHosts(config pgx.ConnConfig) []pgx.ConnConfig {
+	all := slices.Insert(slices.Clone(config.Fallbacks), 0, &pgconn.FallbackConfig{Host: config.Host, Port: config.Port, TLSConfig: config.TLSConfig})
+	var hosts []pgx.ConnConfig
+	for i, f := range all {
+		if i > 0 && f.Host == config.Host && f.Port == config.Port {
+			hosts[len(hosts)-1].Fallbacks = append(hosts[len(hosts)-1].Fallbacks, f)
+			continue
+		}
+		config.Host, config.Port, config.TLSConfig, config.Fallbacks = f.Host, f.Port, f.TLSConfig, nil
+		hosts = append(hosts, config)
 	}
-	return conn, err
+	return hosts
+}
+
+func (c *connector) Driver() driver.Driver { return c.hosts[0].Driver() }
+
+// Connect starts with the host after the last one that failed, so that a silent host delays only one
+// connection.
+func (c *connector) Connect(ctx context.Context) (driver.Conn, error) {
+	var errs []error
+	n := int64(len(c.hosts))
+	for i, first := int64(0), c.first.Load(); i < n && (i == 0 || ctx.Err() == nil); i++ {
+		host := (first + i) % n
+		conn, err := c.hosts[host].Connect(context.WithValue(ctx, connecting{}, true))
+		if err == nil {
+			c.first.Store(host)
+			if direct, ok := conn.(*stdlib.Conn); ok && c.limitLockWait && !c.direct.Load() {
+				conn = pooledConn{direct}
+			}
+			return conn, nil
+		}
+		c.first.CompareAndSwap(host, (host+1)%n)
+		if errors.Is(err, pgconn.ErrReadOnlyConnection) {
+			err = backend.Unavailable(err) // it is not the primary yet
+		}
+		errs = append(errs, err)
+	}
+	return nil, errors.Join(errs...)
+}
+
+func (c *connector) setUp(ctx context.Context, conn *pgx.Conn) error {
+	ctx, cancel := context.WithTimeout(ctx, conn.Config().ConnectTimeout)
+	defer cancel()
+	err := c.probe(ctx, conn)
+	if err == nil && c.limitLockWait && c.direct.Load() {
+		_, err = conn.Exec(ctx, "SET lock_timeout = '"+opener.LockWait.String()+"'")
+	}
+	if err != nil {
+		_ = conn.Close(ctx) // err says more
+	}
+	return err
 }
 
 // probe detects a pooler on the first connection. A pooler announces a process ID of its own.

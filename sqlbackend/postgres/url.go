@@ -27,5 +27,5 @@ func open(ctx context.Context, cfg locker.Config) (locker.Locker, error) {
 		return nil, err
 	}
 	l, err := settings.Open(ctx, newConnector(*config), sqlbackend.Postgres)
-	return l, pgurl.Explain(err, cfg.URL.Query(), params)
+	return l, pgurl.Explain(err, cfg.URL, params)
 }

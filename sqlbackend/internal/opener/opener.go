@@ -13,6 +13,14 @@ import (
 	"github.com/locker/locker/sqlbackend"
 )
 
+// Limits for the connections that a URL opens.
+const (
+	ConnectTimeout = 5 * time.Second // includes the handshake
+	// LockWait is how long the server lets a statement wait for a row or a table. It also ends the
+	// statements of a client that has exited.
+	LockWait = 5 * time.Second
+)
+
 // Settings are the values of the shared URL parameters.
 type Settings struct {
 	opts     sqlbackend.Options

@@ -1,0 +1,92 @@
+package casbackend
+
+import (
+	"context"
+	"errors"
+	"time"
+
+	"github.com/locker/locker/internal/backend"
+)
+
+// Limiter bounds the requests of a Store whose client has no such bound, as is usual with HTTP.
+// It has 16 slots for updates of existing records, including the reads of a renewal or release, and 8
+// for all other requests. So polls and clean-up cannot delay a renewal, but grants and releases can.
+// See [Send].
+type Limiter struct {
+	updates, others chan struct{}
+	grace           time.Duration
+	closeIdle       func()
+	gate            *backend.Gate
+}
+
+// holderKey marks the context of a renewal or release.
+type holderKey struct{}
+
+// NewLimiter returns a Limiter that lets a request run for grace after its caller has given up.
+// Canceling it at once would cost a connection, and make room for more load on a stalled server.
+//
+// If closeIdle is not nil, the Limiter calls it after a timeout, because the other connections may be
+// dead too.
+func NewLimiter(grace time.Duration, closeIdle func()) *Limiter {
+	if closeIdle == nil {
+		closeIdle = func() {}
+	}
+	return &Limiter{make(chan struct{}, 16), make(chan struct{}, 8), grace, closeIdle, backend.NewGate()}
+}
+
+// Close cancels the requests in flight and waits for them. Later requests fail.
+func (l *Limiter) Close() {
+	l.gate.Close()
+	l.gate.Wait()
+}
+
+// Send waits for a slot of l and calls request, which has ten seconds. It returns as soon as ctx is
+// done, but the slot stays taken until request returns. If request was not called, the error matches
+// locker.ErrRefused. Set update for a Put of an existing record.
+//
+// Request must read the whole reply before it returns. It can outlive Send, so it must share no
+// variables with the caller. Do not use Send for watches.
+func Send[T any](ctx context.Context, l *Limiter, update bool, request func(context.Context) (T, error)) (none T, _ error) {
+	slots := l.others
+	if update || ctx.Value(holderKey{}) != nil {
+		slots = l.updates
+	}
+	select {
+	case slots <- struct{}{}:
+	case <-ctx.Done():
+		return none, backend.Refused(ctx.Err())
+	}
+	detached, leave, err := l.gate.Enter(context.WithoutCancel(ctx))
+	if err == nil && ctx.Err() != nil {
+		leave()
+		err = ctx.Err()
+	}
+	if err != nil {
+		<-slots
+		return none, backend.Refused(err)
+	}
+	detached, cancel := context.WithTimeout(detached, attemptTimeout)
+	sent, done := time.Now(), make(chan struct{})
+	var result T
+	go func() {
+		defer leave()
+		defer cancel()
+		if result, err = request(detached); err != nil && errors.Is(detached.Err(), context.DeadlineExceeded) {
+			l.closeIdle()
+			err = errTimeout
+		}
+		<-slots
+		close(done)
+	}()
+	select {
+	case <-done:
+		return result, err
+	case <-ctx.Done():
+		time.AfterFunc(l.grace, cancel)
+		// The timeout of a renewal can be as short as slowReply.
+		if errors.Is(ctx.Err(), context.DeadlineExceeded) && time.Since(sent) > slowReply*3/4 {
+			l.closeIdle()
+		}
+		return none, ctx.Err()
+	}
+}

@@ -1,0 +1,98 @@
+package casbackend
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"sync"
+	"time"
+
+	"github.com/locker/locker/internal/backend"
+)
+
+// This file checks a Store's results. It rejects only what no correct Store can return, even after a
+// loss of data or a change of its clock.
+
+func violation(rule string) error {
+	return fmt.Errorf("the Store violates its contract: %s (test it with conformance/storetest)", rule)
+}
+
+// A correct Store may report conflicts for a while, so this error is an outage.
+var errStaleReads = backend.Unavailable(errors.New(
+	"the store keeps rejecting the version that it returns: reads must not come from a cache or a replica"))
+
+func (b *Backend) get(ctx context.Context, key string) (Entry, error) {
+	e, err := b.store.Get(ctx, key)
+	switch {
+	case err != nil:
+		return e, err
+	case e.Now.IsZero(), e.Version != "" && e.Written.IsZero():
+		return e, violation("Get did not set Entry.Now or Entry.Written")
+	case e.Version == "" && (e.ID != "" || e.TTL != 0):
+		return e, violation("Get returned a record without a version")
+	case e.TTL < 0 || e.Token > 1<<53:
+		return e, violation("Get returned a negative TTL or a token above 2^53")
+	}
+	if b.resolution == 0 && b.clock.becameSuspect(e.Now) {
+		b.opts.Logger.WarnContext(ctx, "the store's clock seems to count whole seconds, so locks can expire early", "backend", b.opts.Name)
+	}
+	return b.withAllowance(e), nil
+}
+
+// withAllowance moves Written to the latest time at which the write can have happened, so that a
+// CoarseClock never makes a record look older than it is.
+func (b *Backend) withAllowance(e Entry) Entry {
+	e.Written = e.Written.Add(b.allowance)
+	return e
+}
+
+func (b *Backend) put(ctx context.Context, key string, old Version, rec Record) (Version, error) {
+	b.wakeCollector()
+	version, err := b.store.Put(ctx, key, old, rec)
+	if err == nil && (version == "" || version == old) {
+		err = violation("Put returned an empty or unchanged version")
+	}
+	return version, err
+}
+
+func verifyPage(page, previous []Entry, cursor, next string) error {
+	switch {
+	case len(page) == 0:
+	case page[0].Key == "" && page[0].held():
+		return violation("List did not set Entry.Key")
+	case next != "" && next == cursor && len(previous) > 0 && page[0].Key == previous[0].Key:
+		return violation("List returned the same page and cursor again")
+	}
+	return nil
+}
+
+func verifyExpired(entries []Entry) error {
+	for _, e := range entries {
+		if !e.Now.IsZero() && e.held() {
+			return violation("Expired returned a record whose TTL has not passed")
+		}
+	}
+	return nil
+}
+
+// clockCheck looks for a clock that counts whole seconds. That is only worth a warning, because a
+// fake clock in a test may do so too.
+type clockCheck struct {
+	mu    sync.Mutex
+	last  time.Time
+	whole int  // distinct readings so far, all without a fraction
+	done  bool // there is a verdict
+}
+
+// becameSuspect records a reading. It returns true at most once.
+func (c *clockCheck) becameSuspect(now time.Time) bool {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.done = c.done || now.Nanosecond() != 0; c.done || now.Equal(c.last) {
+		return false
+	}
+	c.last = now
+	c.whole++
+	c.done = c.whole == 4
+	return c.done
+}

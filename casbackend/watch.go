@@ -1,0 +1,137 @@
+package casbackend
+
+import (
+	"context"
+	"time"
+)
+
+// maxSilence is how long a waiter trusts a stream that delivers nothing. By default it exceeds the
+// time between a Client's renewals.
+func (b *Backend) maxSilence() time.Duration { return 20 * b.opts.PollInterval }
+
+// wait decides when one Acquire reads its key again.
+type wait struct {
+	*Backend
+	key      string
+	released chan struct{} // by this Backend
+
+	watch    *watch        // nil unless one is open
+	version  Version       // the latest that the watch is known to have seen
+	fired    bool          // the last pause ended because Watch reported a change
+	timedOut bool          // the last pause ended without news
+	backoff  time.Duration // doubles with each watch that ends without having reported a change
+	reopen   time.Time     // no watch is opened earlier
+}
+
+// watch is a running call of Stream or Watch.
+type watch struct {
+	cancel  context.CancelFunc
+	streams bool
+	writes  chan Entry // holds a stream's latest write
+	ended   chan error
+}
+
+func (b *Backend) startWait(key string) *wait {
+	return &wait{Backend: b, key: key, released: b.waiters.add(key)}
+}
+
+func (w *wait) end() {
+	w.closeWatch()
+	w.waiters.remove(w.key, w.released)
+}
+
+// pause returns when the key, last read as e, may be free or have a new holder. Without a stream,
+// that is after poll at the latest.
+func (w *wait) pause(ctx context.Context, poll time.Duration, e Entry, released <-chan struct{}) {
+	w.keepWatching(ctx, e.Version)
+	timer := time.NewTimer(poll)
+	defer timer.Stop()
+	nextPoll := time.Now().Add(poll)
+	var writes <-chan Entry
+	var ended <-chan error
+	if w.watch != nil {
+		writes, ended = w.watch.writes, w.watch.ended
+		if w.watch.streams && e.held() {
+			// Now is rounded down, so the lease can end up to one tick sooner than it seems.
+			timer.Reset(w.quiet(e.Written.Add(e.TTL).Sub(e.Now)-w.resolution, poll))
+		}
+	}
+	for {
+		select {
+		case write := <-writes:
+			w.version, w.backoff = write.Version, 0
+			if write.TTL == 0 || write.ID != e.ID {
+				return
+			}
+			timer.Reset(w.quiet(write.TTL, poll))
+		case err := <-ended:
+			changed := err == nil && !w.watch.streams
+			w.watch.cancel()
+			w.watch, writes, ended = nil, nil, nil
+			w.reopen = time.Now().Add(w.backoff)
+			w.backoff = min(2*w.backoff+w.opts.PollInterval, w.maxSilence())
+			if changed {
+				w.fired = true
+				return
+			}
+			timer.Reset(time.Until(nextPoll))
+		case <-timer.C:
+			w.timedOut = true
+			return
+		case <-released:
+			return
+		case <-ctx.Done():
+			return
+		}
+	}
+}
+
+// quiet returns how long a waiter with a stream need not read a lease that lasts for d.
+func (w *wait) quiet(d, poll time.Duration) time.Duration { return min(max(d, poll), w.maxSilence()) }
+
+// keepWatching opens a watch for changes after the version, unless one is open and has missed nothing.
+func (w *wait) keepWatching(ctx context.Context, version Version) {
+	switch {
+	case w.fired && version == w.version:
+		w.reopen = time.Now().Add(w.backoff) // a Watcher that does not wait must not cause a busy loop
+	case w.fired:
+		w.backoff, w.reopen = 0, time.Time{}
+	case w.watch != nil && version != w.version && (w.timedOut || !w.watch.streams):
+		w.closeWatch()
+	}
+	w.fired, w.timedOut = false, false
+	if w.watch != nil || version == "" || time.Now().Before(w.reopen) {
+		return
+	}
+	var call func(context.Context) error
+	opened := &watch{writes: make(chan Entry, 1), ended: make(chan error, 1)}
+	switch store := w.store.(type) {
+	case Streamer:
+		opened.streams = true
+		call = func(ctx context.Context) error { return store.Stream(ctx, w.key, version, opened.deliver) }
+	case Watcher:
+		call = func(ctx context.Context) error { return store.Watch(ctx, w.key, version) }
+	default:
+		return
+	}
+	ctx, opened.cancel = context.WithCancel(ctx)
+	go func() { opened.ended <- call(ctx) }()
+	w.watch, w.version = opened, version
+}
+
+func (w *wait) closeWatch() {
+	if w.watch != nil {
+		w.watch.cancel()
+		<-w.watch.ended //nolint:errcheck // the result of a canceled watch means nothing
+		w.watch = nil
+	}
+}
+
+// deliver replaces the write that the waiter has not received yet, if there is one.
+func (w *watch) deliver(version Version, rec Record) {
+	select {
+	case <-w.writes:
+	default:
+	}
+	w.writes <- Entry{Version: version, Record: rec}
+}

@@ -1,0 +1,261 @@
+package sqlbackend
+
+import (
+	"context"
+	"crypto/rand"
+	"database/sql"
+	"database/sql/driver"
+	"errors"
+	"fmt"
+	"strconv"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/locker/locker"
+	"github.com/locker/locker/internal/backend"
+	"github.com/locker/locker/internal/backend/pgerr"
+)
+
+// pool runs statements on a *sql.DB, and limits how many of them the server has at once.
+//
+//	waiting ──slot──► connecting ──► sent ──reply──► done: the slot is free
+//	                                   │               ▲
+//	                                   ▼               │ a reply, or the server does not have it
+//	                                overdue ───────────┘
+//
+// A caller may leave at any time, but that interrupts nothing. Drivers interrupt a statement by
+// closing its connection, which the server may not notice while the statement waits. So a statement
+// keeps its slot until the reply arrives, or until the watchdog finds its connection dead.
+type pool struct {
+	db    *sql.DB
+	owned bool // db has no other user
+	slots *slots
+	// recordSlots lets writes of records fill only half of the slots.
+	recordSlots *slots
+	gate        *backend.Gate
+
+	tag      string // starts every statement, so that it can be found among the server's
+	activity string // the statement that lists those
+
+	mu      sync.Mutex
+	sent    map[*flight]time.Time // when each was sent, or last seen on the server
+	suspect chan struct{}         // wakes the watchdog
+}
+
+// flight is a statement that awaits its reply.
+type flight struct {
+	tag   string
+	sent  time.Time
+	abort context.CancelCauseFunc
+}
+
+// connectTimeout backs up the driver's own limit, which may not cover the handshake.
+const connectTimeout = 10 * time.Second
+
+func newPool(db *sql.DB, owned bool, activity string) *pool {
+	size := 16
+	if limit := db.Stats().MaxOpenConnections; limit > 0 && owned {
+		size = max(1, limit-1) // the watchdog needs one
+	} else if limit > 0 {
+		size = max(1, limit/2)
+	}
+	p := &pool{
+		db: db, owned: owned, slots: newSlots(size), recordSlots: newSlots(max(1, size/2)), gate: backend.NewGate(),
+		tag: "/* locker " + rand.Text()[:10] + " ", activity: activity,
+		sent: map[*flight]time.Time{}, suspect: make(chan struct{}, 1),
+	}
+	p.gate.Go(p.watch)
+	return p
+}
+
+func (p *pool) close() error {
+	p.gate.Close()
+	p.gate.Wait()
+	if p.owned {
+		return p.db.Close()
+	}
+	return nil
+}
+
+// session is a borrowed connection. Its context ends only if the connection is given up.
+type session struct {
+	ctx  context.Context
+	conn *sql.Conn
+	tag  string
+}
+
+// exec executes a statement and returns the number of rows that it changed.
+func (s session) exec(statement string, args ...any) (int64, error) {
+	result, err := s.conn.ExecContext(s.ctx, s.tag+statement, args...)
+	if err != nil {
+		return 0, err
+	}
+	return result.RowsAffected()
+}
+
+// query executes a statement and calls scan for each row.
+func (s session) query(scan func(*sql.Rows) error, statement string, args ...any) error {
+	rows, err := s.conn.QueryContext(s.ctx, s.tag+statement, args...)
+	if err != nil {
+		return err
+	}
+	defer rows.Close()
+	for rows.Next() {
+		if err := scan(rows); err != nil {
+			return err
+		}
+	}
+	return rows.Err()
+}
+
+// texts executes a statement and returns its rows as text. NULL is empty.
+func (s session) texts(statement string, args ...any) (table [][]string, err error) {
+	err = s.query(func(rows *sql.Rows) error {
+		names, err := rows.Columns()
+		if err != nil {
+			return err
+		}
+		cells, dest := make([]sql.NullString, len(names)), make([]any, len(names))
+		for i := range cells {
+			dest[i] = &cells[i]
+		}
+		err = rows.Scan(dest...)
+		row := make([]string, len(cells))
+		for i, cell := range cells {
+			row[i] = cell.String
+		}
+		table = append(table, row)
+		return err
+	}, statement, args...)
+	return table, err
+}
+
+// maxRollbacks limits how often a statement is repeated because it lost to a concurrent one.
+const maxRollbacks = 10
+
+// run calls send with a connection. Send may outlive the call, so it must share no variables with
+// the caller. An error matches locker.ErrRefused if send cannot have had any effect.
+//
+// After a connection fails, send is repeated once on a new one. The application's pool cannot be
+// emptied, so there it is repeated once for each connection that may have failed in the same way.
+func run[T any](ctx context.Context, p *pool, priority priority, send func(session) (T, error)) (T, error) {
+	spares, rollbacks, unknown := 1, maxRollbacks, error(nil)
+	if !p.owned {
+		spares += p.db.Stats().Idle
+	}
+	for {
+		result, sent, err := try(ctx, p, priority, send)
+		kind := classify(err)
+		if sent && err != nil && !kind.Refused() && !isUnfit(err) {
+			unknown = err
+		}
+		switch {
+		case err == nil:
+			return result, nil
+		case !sent || ctx.Err() != nil:
+		case kind == pgerr.RolledBack && rollbacks > 0:
+			rollbacks--
+			continue
+		case (kind == pgerr.Disconnected || isUnfit(err)) && spares > 0:
+			spares--
+			continue
+		}
+		if kind.Outage() {
+			err = backend.Unavailable(err)
+		}
+		if unknown == nil {
+			err = backend.Refused(err)
+		}
+		return result, err
+	}
+}
+
+// try calls send in a slot. It reports whether send was called.
+func try[T any](ctx context.Context, p *pool, priority priority, send func(session) (T, error)) (zero T, sent bool, err error) {
+	if err := ctx.Err(); err != nil {
+		return zero, false, err
+	}
+	slot, free, err := p.take(ctx, priority)
+	if err != nil {
+		return zero, false, err
+	}
+	var decided atomic.Bool // by whichever comes first: sending, or the caller leaving
+	var result T
+	done := make(chan error, 1)
+	started := p.gate.Go(func(lifetime context.Context) {
+		defer free()
+		detached, abort := context.WithCancelCause(context.WithoutCancel(ctx))
+		defer abort(nil)
+		defer context.AfterFunc(lifetime, func() { abort(locker.ErrClosed) })()
+		conn, err := p.connect(detached)
+		if err == nil {
+			if decided.CompareAndSwap(false, true) {
+				f := &flight{tag: p.tag + strconv.Itoa(slot) + " */ ", sent: time.Now(), abort: abort}
+				untrack := p.track(f)
+				result, err = send(session{detached, conn, f.tag})
+				untrack()
+			}
+			if err != nil && detached.Err() != nil {
+				err = context.Cause(detached)
+			}
+			p.release(conn, err)
+		}
+		done <- err
+	})
+	if !started {
+		free()
+		return zero, false, locker.ErrClosed
+	}
+	select {
+	case err := <-done:
+		return result, decided.Load(), err
+	case <-ctx.Done():
+		return zero, decided.Swap(true), ctx.Err()
+	}
+}
+
+func (p *pool) take(ctx context.Context, priority priority) (slot int, free func(), err error) {
+	leave := func() {}
+	if priority == recording {
+		place, err := p.recordSlots.take(ctx, priority)
+		if err != nil {
+			return 0, nil, err
+		}
+		leave = func() { p.recordSlots.put(place) }
+	}
+	if slot, err = p.slots.take(ctx, priority); err != nil {
+		leave()
+		return 0, nil, err
+	}
+	return slot, func() { p.slots.put(slot); leave() }, nil
+}
+
+func (p *pool) connect(ctx context.Context) (*sql.Conn, error) {
+	ctx, cancel := context.WithTimeout(ctx, connectTimeout)
+	defer cancel()
+	conn, err := p.db.Conn(ctx)
+	if errors.Is(err, context.DeadlineExceeded) { // not the caller's deadline
+		err = fmt.Errorf("%w: no connection in time: %v", locker.ErrUnavailable, err) //nolint:errorlint // see above
+	}
+	return conn, err
+}
+
+// release returns a connection to the pool, or closes it if err casts doubt on it. Whatever broke or
+// demoted this one has probably done the same to the idle ones.
+func (p *pool) release(conn *sql.Conn, err error) {
+	kind := classify(err)
+	if kind == pgerr.Disconnected || kind == pgerr.ReadOnly || isUnfit(err) {
+		_ = conn.Raw(func(any) error { return driver.ErrBadConn })
+		p.dropIdle()
+	}
+	_ = conn.Close() // fails if it was discarded
+}
+
+// dropIdle makes later statements use new connections, unless the pool is the application's.
+func (p *pool) dropIdle() {
+	if p.owned {
+		p.db.SetMaxIdleConns(0)
+		p.db.SetMaxIdleConns(max(2, p.db.Stats().MaxOpenConnections))
+	}
+}

@@ -1,0 +1,188 @@
+package sqlbackend
+
+import (
+	"context"
+	"crypto/rand"
+	"database/sql"
+	"errors"
+	"slices"
+
+	"github.com/locker/locker"
+	"github.com/locker/locker/internal/backend"
+	"github.com/locker/locker/internal/backend/pgerr"
+	"github.com/locker/locker/internal/backend/pgrecord"
+)
+
+var (
+	_ locker.TxRecordStore = (*Backend)(nil)
+	_ locker.RecordStore   = (*store)(nil) // package casbackend validates the arguments and calls it
+)
+
+// InTx lets a record be written in tx, for example by job.Run.SaveTx. The transaction must be on the
+// server and database that keep the record. On PostgreSQL it also works with package pgbackend.
+func InTx(tx *sql.Tx) locker.Tx {
+	return func(ctx context.Context, query string, args ...any) (int64, error) {
+		result, err := tx.ExecContext(ctx, query, args...)
+		if err != nil {
+			return 0, err
+		}
+		return result.RowsAffected()
+	}
+}
+
+// WriteRecordTx implements [locker.TxRecordStore]. After any error the caller must roll back.
+func (b *Backend) WriteRecordTx(ctx context.Context, tx locker.Tx, rec locker.Record) error {
+	return backend.Wrap(b.Capabilities().Backend, "write record", rec.Key, b.store.writeRecordTx(ctx, tx, rec))
+}
+
+// recordSQL is the SQL for the table of records. The arguments are those of package pgrecord, except
+// on MySQL, where they are not numbered.
+type recordSQL struct {
+	pgrecord.Statements
+	table string
+}
+
+// recordStatements names the table after the lock table. That name is also the scope, in case it had
+// to be shortened.
+func (s *statements) recordStatements() recordSQL {
+	const suffix = "_records"
+	r := recordSQL{table: s.qualify(s.name[:min(len(s.name), 63-len(suffix))] + suffix)}
+	if s.numbered {
+		r.Statements = pgrecord.New(r.table)
+		r.Claim += ", CASE WHEN " + s.mayWrite + " THEN 0 END"
+	} else {
+		r.Statements = mysqlRecords(r.table, s.mayWrite)
+	}
+	r.Write += " AND " + s.mayWrite
+	r.Delete += " AND " + s.mayWrite
+	r.Read = "SELECT COALESCE(token, 0), COALESCE(seq, 0), value, " + s.state +
+		" FROM (SELECT 1 AS one) always LEFT JOIN (" + r.Read + ") found ON true LIMIT 1"
+	return r
+}
+
+// mysqlRecords has a random version, because MySQL does not count a row that a write leaves unchanged.
+func mysqlRecords(table, mayWrite string) pgrecord.Statements {
+	const row = ` WHERE scope = ? AND lock_key = ?`
+	write := `UPDATE ` + table + ` SET version = ?, seq = ?, value = COALESCE(?, X'')` + row + ` AND token = ? AND seq `
+	return pgrecord.Statements{
+		Create: `CREATE TABLE IF NOT EXISTS ` + table + ` (
+  scope    VARBINARY(64) NOT NULL,
+  lock_key VARBINARY(512) NOT NULL,
+  version  VARBINARY(64) NOT NULL,
+  token    BIGINT NOT NULL,
+  seq      BIGINT NOT NULL,
+  value    MEDIUMBLOB NOT NULL,
+  PRIMARY KEY (scope, lock_key)
+) ENGINE=InnoDB`,
+		Claim: `INSERT INTO ` + table + ` (scope, lock_key, version, token, seq, value)
+			SELECT ?, ?, X'', ?, 0, X'' FROM DUAL WHERE ` + mayWrite + `
+			ON DUPLICATE KEY UPDATE seq = CASE WHEN token < ? THEN 0 ELSE seq END, token = GREATEST(token, ?)`,
+		Write:   write + `<= ?`,
+		WriteTx: write + `< ?`,
+		Read:    `SELECT token, seq, value FROM ` + table + row,
+		Delete:  `DELETE FROM ` + table + row,
+	}
+}
+
+func (s *store) writeArgs(rec locker.Record) []any {
+	key, token, seq, value := []byte(rec.Key), int64(rec.Token), int64(rec.Seq), slices.Clone(rec.Value)
+	if s.sql.numbered {
+		return []any{s.sql.name, key, token, seq, value}
+	}
+	return []any{rand.Text(), seq, value, s.sql.name, key, token, seq}
+}
+
+// record executes a statement that selects a token, seq, value and sessionState, or no row.
+func (s session) record(key, statement string, args ...any) (locker.Record, error) {
+	rec := locker.Record{Key: key}
+	var state sessionState
+	err := s.query(func(rows *sql.Rows) error { return rows.Scan(&rec.Token, &rec.Seq, &rec.Value, &state) }, statement, args...)
+	if err == nil {
+		err = state.err()
+	}
+	return rec, err
+}
+
+func (s *store) ClaimRecord(ctx context.Context, key string, token uint64) (locker.Record, error) {
+	claim := func(c session) (locker.Record, error) {
+		if s.sql.numbered {
+			return c.record(key, s.records.Claim, s.sql.name, []byte(key), int64(token))
+		}
+		if _, err := c.exec(s.records.Claim, s.sql.name, []byte(key), int64(token), int64(token), int64(token)); err != nil {
+			return locker.Record{}, err
+		}
+		rec, err := c.record(key, s.records.Read, s.sql.name, []byte(key))
+		if err == nil && rec.Token < token {
+			err = backend.Unavailable(errors.New("the record was deleted during the claim"))
+		}
+		return rec, err
+	}
+	rec, err := trusted(ctx, s, recording, claim)
+	if classify(err) == pgerr.MissingTable && s.mayCreate {
+		createErr := s.createTable(ctx, s.records.Create)
+		if rec, err = trusted(ctx, s, recording, claim); err != nil && createErr != nil {
+			err = createErr
+		}
+	}
+	if err == nil && rec.Token != token {
+		return locker.Record{}, locker.ErrStaleToken
+	}
+	return rec, explain(err, s.records.table, s.records.Create)
+}
+
+func (s *store) WriteRecord(ctx context.Context, rec locker.Record) error {
+	return s.changeRecord(ctx, locker.ErrStaleToken, s.records.Write, s.writeArgs(rec)...)
+}
+
+func (s *store) DeleteRecord(ctx context.Context, key string) error {
+	return s.changeRecord(ctx, nil, s.records.Delete, s.sql.name, []byte(key))
+}
+
+// changeRecord executes a write, and returns noMatch if the table or a matching row does not exist.
+func (s *store) changeRecord(ctx context.Context, noMatch error, statement string, args ...any) error {
+	var unknown bool // an earlier try may have changed the row
+	rows, err := trusted(ctx, s, recording, func(c session) (int64, error) {
+		rows, err := c.exec(statement, args...)
+		switch {
+		case err != nil:
+			unknown = unknown || !classify(err).Refused()
+		case rows == 0 && unknown && noMatch != nil:
+			err = errUnconfirmed
+		case rows == 0:
+			err = c.verify("SELECT " + s.sql.state + " LIMIT 1") // the statement may not have been allowed to write
+		}
+		return rows, err
+	})
+	if err == nil && rows == 0 || classify(err) == pgerr.MissingTable {
+		return noMatch
+	}
+	return explain(err, s.records.table, s.records.Create)
+}
+
+func (s *store) ReadRecord(ctx context.Context, key string) (locker.Record, error) {
+	rec, err := trusted(ctx, s, reading, func(c session) (locker.Record, error) {
+		return c.record(key, s.records.Read, s.sql.name, []byte(key))
+	})
+	if classify(err) == pgerr.MissingTable {
+		return locker.Record{Key: key}, nil
+	}
+	return rec, explain(err, s.records.table, s.records.Create)
+}
+
+func (s *store) writeRecordTx(ctx context.Context, tx locker.Tx, rec locker.Record) error {
+	if err := rec.Validate(); err != nil {
+		return err
+	}
+	ctx, leave, err := s.pool.gate.Enter(ctx)
+	if err != nil {
+		return err
+	}
+	defer leave()
+	rows, err := tx(ctx, s.records.WriteTx, s.writeArgs(rec)...)
+	if classify(err).Outage() {
+		err = backend.Unavailable(err)
+	} else if err == nil && rows == 0 {
+		err = locker.ErrStaleToken
+	}
+	return backend.Interrupted(ctx, explain(err, s.records.table, s.records.Create))
+}

@@ -1,0 +1,132 @@
+package sqlbackend
+
+import (
+	"context"
+	"database/sql"
+	"slices"
+	"strings"
+)
+
+// settings holds the server's settings by name, in lower case. A server that only speaks the protocol
+// of PostgreSQL or MySQL may lack any of them.
+type settings map[string]string
+
+func (s *store) settings(ctx context.Context) (settings, error) {
+	statement := s.sql.settings
+	return run(ctx, s.pool, reading, func(c session) (settings, error) {
+		rows, err := c.texts(statement)
+		got := settings{}
+		for _, row := range rows {
+			got[row[0]] = strings.ToLower(row[1])
+		}
+		return got, err
+	})
+}
+
+// is reports whether the setting exists and has one of the values.
+func (s settings) is(name string, values ...string) bool { return slices.Contains(values, s[name]) }
+
+// durable reports whether a commit is known to wait until it is in the log.
+func (s settings) durable() bool {
+	return !s.is("synchronous_commit", "off", "") || s.is("innodb_flush_log_at_trx_commit", "1", "3")
+}
+
+// unsynced reports whether a power loss is known to lose commits.
+func (s settings) unsynced() bool {
+	return s.is("synchronous_commit", "off") || s.is("fsync", "off") || s.is("innodb_flush_log_at_trx_commit", "0", "2") ||
+		s.is("log_bin", "on") && !s.is("sync_binlog", "1", "")
+}
+
+// trust holds the conditions under which a statement counts. They are part of each statement, because
+// a server can be demoted at any time, and the application can change a session of its own pool.
+type trust struct {
+	state    string   // an expression that yields a sessionState
+	mayWrite string   // a condition of every write
+	before   []string // statements for what the others cannot check, at a round trip each
+}
+
+// sessionState says whether a statement's result can be trusted.
+type sessionState int
+
+// The other state is 0.
+const (
+	stateReadOnly sessionState = 1
+	stateUnfit    sessionState = 2
+)
+
+func (s sessionState) err() error {
+	switch s {
+	case stateReadOnly:
+		return errReadOnly
+	case stateUnfit:
+		return errUnfit
+	}
+	return nil
+}
+
+func postgresTrust(server settings, _ bool) trust {
+	t := trust{state: "pg_is_in_recovery()::int", mayWrite: "true"} // a standby rejects writes itself
+	if server.durable() {
+		t.mayWrite = `(current_setting('synchronous_commit') <> 'off' OR set_config('synchronous_commit', 'on', true) = 'on')`
+	}
+	return t
+}
+
+func mysqlTrust(server settings, owned bool) trust {
+	var t trust
+	const primary = "CONCAT(@@read_only) IN ('0', 'OFF')" // privileged accounts can write in spite of it
+	fit := "@@autocommit = 1"
+	if !owned {
+		for _, name := range []string{"sql_log_bin", "wsrep_on"} {
+			if server.is(name, "on") {
+				fit += " AND @@" + name + " = 1"
+			}
+		}
+		if server["in_transaction"] != "" {
+			fit += " AND @@in_transaction = 0"
+		} else {
+			t.before = append(t.before, "SET TRANSACTION READ WRITE") // fails inside a transaction
+		}
+	}
+	t.state = "CASE WHEN NOT (" + primary + ") THEN 1 WHEN NOT (" + fit + ") THEN 2 ELSE 0 END"
+	t.mayWrite = primary + " AND " + fit
+	if server.is("log_bin", "on") && server.is("binlog_format", "statement") {
+		// A replica would evaluate the condition again, and skip the write.
+		t.mayWrite, t.before = "true", append(t.before, "SELECT "+t.state+" LIMIT 1")
+	}
+	return t
+}
+
+// verify runs statements that either fail or select a sessionState.
+func (s session) verify(statements ...string) error {
+	for _, statement := range statements {
+		var state sessionState
+		if err := s.query(func(rows *sql.Rows) error { return rows.Scan(&state) }, statement); err != nil {
+			return err
+		}
+		if err := state.err(); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// mysqlDatabase returns the database of the pool's data source name, or "" if it has none. It skips the
+// connections on which the application has run USE, unless all of them seem to have.
+func (s *store) mysqlDatabase(ctx context.Context) (string, error) {
+	read := func(strict bool) (string, error) {
+		return run(ctx, s.pool, reading, func(c session) (string, error) {
+			changes, err := c.texts("SHOW SESSION STATUS LIKE 'Com_change_db'")
+			if strict && err == nil && len(changes) == 1 && changes[0][1] != "0" {
+				return "", errUnfit
+			}
+			rows, err := c.texts("SELECT DATABASE() LIMIT 1")
+			return strings.Join(slices.Concat(rows...), ""), err
+		})
+	}
+	name, err := read(true)
+	if isUnfit(err) {
+		return read(false)
+	}
+	return name, err
+}

@@ -14,6 +14,9 @@
 // The run ends with a [Summary] that says whether a safety violation was found and what was not
 // checked. Passing is evidence that a backend is correct, not proof.
 //
+// The checks named load-* only warn unless Harness.StrictLoad is set. To test a casbackend.Store
+// directly, use package storetest.
+//
 // If a basic property fails, such as valid tokens, the suite reports only that and stops.
 //
 // A failed check runs again, at most twice, if the wall clock was set during it, or if the failure

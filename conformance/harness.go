@@ -21,7 +21,8 @@ type Harness struct {
 	// up to the backend's MinTTL and Granularity. The duration of the suite grows with it.
 	TTL time.Duration
 	// AtOnce is the number of checks that run concurrently. The default is 16. A lower value takes
-	// longer but needs fewer connections, because each check opens several Lockers.
+	// longer but needs fewer connections, because each check opens several Lockers. If it is set,
+	// the load checks run after the concurrent checks instead of alongside them.
 	AtOnce int
 
 	// Expire removes a lease from the server immediately, without involving its holder.
@@ -47,6 +48,15 @@ type Harness struct {
 	// Artifacts is an existing directory in which a failed check may write a file, such as a diagram
 	// of a history. The default is the system's temporary directory.
 	Artifacts string
+	// Soak is how long to watch unrenewed leases, to find a server that drops old records by itself.
+	// By default they are watched for as long as the other checks run, and at least 15 s.
+	Soak time.Duration
+	// Records enables the checks of [locker.RecordStore]. They delete the records that they write,
+	// but may make the backend create its table for them.
+	Records bool
+	// StrictLoad turns the warnings of the checks named load-* into failures. They verify that the
+	// backend adds no load during a stall, recovers from silent connections and starves no client.
+	StrictLoad bool
 }
 
 // Server controls a server. Each function returns when the action is complete. Leave unsupported
@@ -95,18 +105,21 @@ func (h Harness) internal() checks.Harness {
 		cluster.Members = append(cluster.Members, checks.Server(member))
 	}
 	return checks.Harness{
-		Open:      opener(h.Open),
-		TTL:       h.TTL,
-		AtOnce:    h.AtOnce,
-		Expire:    h.Expire,
-		EndWait:   h.EndWait,
-		Small:     opener(h.Small),
-		Server:    checks.Server(h.Server),
-		Cluster:   cluster,
-		Process:   h.Process,
-		Leftovers: h.Leftovers,
-		SeedToken: h.SeedToken,
-		Artifacts: h.Artifacts,
+		Open:       opener(h.Open),
+		TTL:        h.TTL,
+		AtOnce:     h.AtOnce,
+		Expire:     h.Expire,
+		EndWait:    h.EndWait,
+		Small:      opener(h.Small),
+		Server:     checks.Server(h.Server),
+		Cluster:    cluster,
+		Process:    h.Process,
+		Leftovers:  h.Leftovers,
+		SeedToken:  h.SeedToken,
+		Artifacts:  h.Artifacts,
+		Soak:       h.Soak,
+		Records:    h.Records,
+		StrictLoad: h.StrictLoad,
 	}
 }
 

@@ -44,7 +44,8 @@ func (n *Network) Dial(ctx context.Context, addr string) (net.Conn, error) {
 // Wrap puts the Network in front of a backend that has no connections. Each Acquire, Extend and
 // Release becomes one request and one reply. If a call's context ends while its request is blocked,
 // the call returns and the request is delivered later, as a single attempt. A partitioned waiter
-// keeps waiting at the server. Inspect, List and Break bypass all faults.
+// keeps waiting at the server, unless the backend polls: it is not Fair and has a Fallback. Such a
+// waiter cannot acquire until Heal. Inspect, List and Break bypass all faults.
 func (n *Network) Wrap(l locker.Locker) locker.Locker { return n.impl().Wrap(l) }
 
 // LabelBy labels connections so that Cut can select them. The function is called with each write on

@@ -43,8 +43,8 @@ func (s Summary) Unsafe() bool {
 	return slices.ContainsFunc(s, func(r Result) bool { return checks.Class(r.Class).Safety() })
 }
 
-// String says whether a safety violation was found, lists the failed checks by class, and lists
-// what was not checked, with the reason or the Harness field that would enable it.
+// String says whether a safety violation was found, lists the failed checks by class and the
+// warnings, and lists what was not checked, with the reason or the Harness field that would enable it.
 func (s Summary) String() string {
 	results := make([]checks.Result, len(s))
 	for i, r := range s {
@@ -53,7 +53,7 @@ func (s Summary) String() string {
 	return checks.Summarize(results)
 }
 
-// Result is the result of one check.
+// Result is the result of one check. Fields may be added.
 type Result struct {
 	Row     string // the name of the check
 	Clause  string // the rule that it verifies
@@ -64,6 +64,11 @@ type Result struct {
 	Class   Class  // of the most severe failed assertion; zero unless the check failed
 	Needs   string // unset Harness fields that all or part of the check needs, separated by commas
 	Retries int    // how often the check was repeated because the machine stalled or its clock was set
+	// Warning is the problem that a load check found, unless Harness.StrictLoad is set. The Outcome
+	// is then Passed, and Seen has the details.
+	Warning string
+	// Watched is the greatest age at which the check saw a lease still held. Only long-leases sets it.
+	Watched time.Duration
 }
 
 // String formats the result as Run reports it.
@@ -73,6 +78,7 @@ func newResult(r checks.Result) Result {
 	return Result{
 		Row: r.Name, Clause: r.Clause, Source: r.Source, Outcome: Outcome(r.Outcome),
 		Seen: r.Seen, Took: r.Took, Class: Class(r.Class), Needs: r.Needs, Retries: r.Retries,
+		Warning: r.Warning, Watched: r.Watched,
 	}
 }
 
@@ -80,5 +86,6 @@ func (r Result) internal() checks.Result {
 	return checks.Result{
 		Name: r.Row, Clause: r.Clause, Source: r.Source, Outcome: checks.Outcome(r.Outcome),
 		Seen: r.Seen, Took: r.Took, Class: checks.Class(r.Class), Needs: r.Needs, Retries: r.Retries,
+		Warning: r.Warning, Watched: r.Watched,
 	}
 }

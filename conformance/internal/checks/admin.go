@@ -10,12 +10,12 @@ import (
 	"github.com/locker/locker"
 )
 
-// operatorChecks check what operators see and do, where the backend lets them, and what a backend reports by itself.
+// operatorChecks cover the optional interfaces for operators, and Request.Lost.
 var operatorChecks = []check{
 	{
 		name: "inspect",
 		clause: "Inspect reports a key's holder, grant time, remaining TTL and waiters. A free key " +
-			"has no token.",
+			"has no token. InspectTokens, if the backend has it, reports the same tokens.",
 		run: inspects,
 	},
 	{
@@ -37,7 +37,7 @@ var operatorChecks = []check{
 	},
 }
 
-// can finds an optional interface, or skips the check.
+// can returns an optional interface of l, or skips the check.
 func can[T any](t *trial, l locker.Locker, name string) T {
 	found, ok := locker.As[T](l)
 	if !ok {
@@ -46,7 +46,7 @@ func can[T any](t *trial, l locker.Locker, name string) T {
 	return found
 }
 
-// supported skips the check if the backend, as it is set up, cannot do what it has a method for.
+// supported skips the check if err matches errors.ErrUnsupported, and otherwise returns err.
 func (t *trial) supported(err error) error {
 	if errors.Is(err, errors.ErrUnsupported) {
 		t.Skipf("not supported: %v", err)
@@ -66,7 +66,9 @@ func inspects(t *trial) {
 		}
 		return h
 	}
+	inBatch := t.batchInspection(l, observer, key)
 	free := func(when string) {
+		inBatch(when, 0)
 		if h := inspect(); h.Key != key || h.Token != 0 || h.ID != "" || h.Holder != "" || h.Remaining != 0 || h.Waiters > 0 {
 			t.Errorf(Hygiene, "%s, Inspect returned %+v for a key with no holder and no waiters", when, h)
 		}
@@ -82,9 +84,10 @@ func inspects(t *trial) {
 			t.Errorf(Liveness, "%s, Inspect reported %v remaining of a TTL of %v that started %v ago",
 				when, h.Remaining, lease.TTL, time.Since(lease.Start))
 		}
-		if since := time.Since(h.Since); !h.Since.IsZero() && (since < -time.Minute || since > t.watchdog()+time.Minute) { // by the server's clock
+		if since := time.Since(h.Since); !h.Since.IsZero() && (since < -time.Minute || since > t.watchdog()+time.Minute) { // Since is by the server's clock
 			t.Errorf(Hygiene, "%s, Inspect reported that the key was granted %v ago", when, since)
 		}
+		inBatch(when, lease.Token)
 	}
 
 	free("before the first grant")
@@ -141,7 +144,7 @@ func lists(t *trial) {
 		if err != nil {
 			t.Errorf(Liveness, "list: %v", err)
 		}
-		break // and nothing of it is left, as the end of each check checks
+		break // must not leak a goroutine
 	}
 	ended, cancel := context.WithCancel(t.ctx)
 	cancel()
@@ -184,13 +187,13 @@ func breaks(t *trial) {
 	}
 	t.mustBeHeld(observer, key)
 	granted := t.queueUp(observer, net, observer, key, 1)
-	told := time.Now().Add(t.soon())
-	if !t.caps.ReportsLoss {
-		told = told.Add(t.TTL / 3) // at the next heartbeat
-	}
 	t.journal.revoke(key)
 	if err := breaking(key, lock.Token()); err != nil {
 		t.Fatalf(Liveness, "Break with the holder's token: %v", err)
+	}
+	told := time.Now().Add(t.soon()) // Break may first give the holder time to respond
+	if !t.caps.ReportsLoss {
+		told = told.Add(t.TTL / 3) // at the next renewal
 	}
 	if reason := t.endsBy(lock, told); reason != locker.ReasonTaken && reason != locker.ReasonDisconnected {
 		t.Errorf(Liveness, "the lock ended with reason %q after Break, want taken or disconnected", reason)
@@ -204,7 +207,7 @@ func breaks(t *trial) {
 	}
 	t.undisturbed(observer, next)
 
-	// The same on the Locker, whose caller may not have been told yet.
+	// Repeat this without a Client, for a caller that has not noticed the loss.
 	l, _ := t.open()
 	lease := t.acquire(l, key, ttl(long))
 	t.journal.revoke(key)
@@ -246,7 +249,7 @@ func lostIsCalledOnce(t *trial) {
 					err)
 			}
 		}
-		// The next holder of the key is lost on its own account.
+		// The next lease on the key must not trigger the old callback.
 		t.release(observer, t.acquire(observer, evicted.Key, ttl(long)))
 	} else {
 		t.lacks("Expire")

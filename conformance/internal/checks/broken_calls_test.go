@@ -32,7 +32,7 @@ func deadlineEndsHold(f *faulty) {
 	}
 }
 
-// ctxEndsAll closes the connection of a call whose ctx ends, with all the locks that live on it.
+// ctxEndsAll closes the connection when a call's context ends, which frees all of its locks.
 func ctxEndsAll(f *faulty) {
 	mine := new(leases)
 	f.acquire = func(ctx context.Context, req locker.Request) (locker.Lease, error) {
@@ -73,7 +73,8 @@ func forgetsHeld(f *faulty) {
 	}
 }
 
-// forgetsHeldOnce is a Locker whose second wait hears something from the server, but not in time that the key is held.
+// forgetsHeldOnce is correct. Its second wait gets a packet, but times out before it learns that
+// the key is held.
 func forgetsHeldOnce(f *faulty) {
 	forgetsHeld(f)
 	forgetful, waits := f.acquire, new(atomic.Int64)
@@ -95,7 +96,7 @@ func silenceIsHeld(f *faulty) {
 	}
 }
 
-// sendsAnyway looks at its ctx only after it has sent.
+// sendsAnyway checks its context only after sending.
 func sendsAnyway(f *faulty) {
 	f.acquire = func(ctx context.Context, req locker.Request) (locker.Lease, error) {
 		if ctx.Err() == nil {
@@ -107,7 +108,7 @@ func sendsAnyway(f *faulty) {
 	}
 }
 
-// asksNobody takes a lock that it holds for one that it keeps.
+// asksNobody renews leases without sending a request.
 func asksNobody(f *faulty) {
 	f.extend = func(_ context.Context, lease locker.Lease) (locker.Lease, error) {
 		lease.Start = time.Now()
@@ -115,7 +116,7 @@ func asksNobody(f *faulty) {
 	}
 }
 
-// neverWell gives up its connection after the first call that was not answered, and makes no other.
+// neverWell never reconnects after a call that got no reply.
 func neverWell(f *faulty) {
 	var gone atomic.Bool
 	f.extend = func(ctx context.Context, lease locker.Lease) (locker.Lease, error) {
@@ -143,7 +144,7 @@ func alwaysYes(f *faulty) {
 	}
 }
 
-// oneIsNotGivenUp takes every renewal of the 100th lock for done.
+// oneIsNotGivenUp reports success for every renewal of the 100th lock.
 func oneIsNotGivenUp(f *faulty) {
 	var grants atomic.Int64
 	favourite := new(leases)
@@ -179,7 +180,7 @@ func startByWallClock(f *faulty) {
 	}
 }
 
-// sameTokenAfterExpiry counts the locks that were released.
+// sameTokenAfterExpiry advances the token only on a release.
 func sameTokenAfterExpiry() fault {
 	var mu sync.Mutex
 	held := make(map[string]uint64)
@@ -205,7 +206,7 @@ func sameTokenAfterExpiry() fault {
 	}
 }
 
-// leavesThings notes for ever that a lock was released.
+// leavesThings keeps a permanent record of each released lock.
 func leavesThings(f *faulty) {
 	f.release = func(ctx context.Context, lease locker.Lease) error {
 		note := locker.Request{Key: lease.Key + "/note", ID: rand.Text(), TTL: 48 * time.Hour, NoWait: true}

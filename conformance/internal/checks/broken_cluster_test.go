@@ -14,37 +14,37 @@ import (
 	"github.com/locker/locker/membackend"
 )
 
-// group is a cluster of three in memory. Its members share a store; what a real cluster would make of their faults is up to
-// the faults of the group.
+// group is an in-memory cluster of three members that share one store. Its groupFault decides what
+// happens when a member fails.
 type group struct {
 	broken groupFault
 
 	mu     sync.Mutex
 	store  *membackend.Store
-	minor  *membackend.Store // what members that are alone grant, if they are so broken
+	minor  *membackend.Store // the store that an isolated member wrongly uses
 	down   [3]bool
 	paused [3]bool
-	alone  [3]bool // cut off from the others
+	alone  [3]bool // partitioned from the others
 	leader int
 }
 
-// groupFault is how a cluster is broken.
+// groupFault is a set of planted cluster bugs.
 type groupFault struct {
-	forgetsWithMember bool // a member takes its locks with it
-	asksThePaused     bool // a call to a member that stands still is not made to another
-	forgetsWhenMoved  bool // a new leader begins without locks
-	forgetsInCrash    bool // the same, but only if the old one was killed
-	forgetsInPause    bool // or stood still
-	forgetsCutOff     bool // or was cut off from the others
-	extendsAlone      bool // a leader that is cut off extends what the others know nothing of
-	servesAlone       bool // a minority grants what it does not know to be held
+	forgetsWithMember bool // the locks are lost when a member is killed
+	asksThePaused     bool // a call to a paused member is not retried on another
+	forgetsWhenMoved  bool // a new leader starts without locks
+	forgetsInCrash    bool // the same, but only after the old leader was killed
+	forgetsInPause    bool // or paused
+	forgetsCutOff     bool // or isolated
+	extendsAlone      bool // an isolated leader keeps renewing leases
+	servesAlone       bool // a minority grants locks
 }
 
 func newGroup(broken groupFault) *group {
 	return &group{broken: broken, store: membackend.NewStore(), minor: membackend.NewStore()}
 }
 
-// change sets a state; the leader moves to a member that serves.
+// change sets a member's state, and moves the leadership to a working member.
 func (g *group) change(set func()) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
@@ -54,7 +54,8 @@ func (g *group) change(set func()) {
 	}
 }
 
-// forget takes all locks away if the group is so broken, and their holders learn of it when they renew. Tokens go on.
+// forget drops all locks if the bug is planted. Holders notice at their next renewal, and tokens
+// keep increasing.
 func (g *group) forget(really bool) {
 	if really {
 		for _, h := range g.store.Holdings() {
@@ -84,7 +85,7 @@ func (g *group) member(i int) Server {
 	}
 }
 
-// cluster is what the harness gets.
+// cluster returns the group's Harness.Cluster.
 func (g *group) cluster() Cluster {
 	return Cluster{
 		Members: []Server{g.member(0), g.member(1), g.member(2)},
@@ -117,7 +118,7 @@ var (
 	errNoAnswer   = errors.New("the member that was asked stands still")
 )
 
-// serving is the store that answers now.
+// serving returns the store that handles requests now.
 func (g *group) serving() (*membackend.Store, error) {
 	g.mu.Lock()
 	up := 0
@@ -203,7 +204,7 @@ func groupHarness(broken groupFault) Harness {
 	}
 }
 
-// brokenClusters are the checks for clusters, each with the faults that it must find.
+// brokenClusters lists the bugs that each cluster check must catch.
 var brokenClusters = map[string][]groupFault{
 	"member-down":     {{forgetsWithMember: true}},
 	"member-paused":   {{asksThePaused: true}},
@@ -214,7 +215,7 @@ var brokenClusters = map[string][]groupFault{
 	"majority-down":   {{servesAlone: true}},
 }
 
-// TestBrokenClusters runs each check for clusters on a cluster that is broken, on which it must fail, and on one that is not.
+// TestBrokenClusters verifies that each cluster check fails on its bugs, and passes without them.
 func TestBrokenClusters(t *testing.T) {
 	servertest.Long(t)
 	t.Parallel()
@@ -227,15 +228,17 @@ func TestBrokenClusters(t *testing.T) {
 				if broken {
 					want = Failed
 				}
-				newTestSuite(t, groupHarness(fault)).runChecks(t.Context(), checksNamed(t, name), func(r Result) {
-					switch {
-					case r.Outcome != want:
-						t.Errorf("it %v, but should have %v: %v", r.Outcome, want, r)
-					case strings.Contains(r.Seen, "watchdog"):
-						t.Errorf("it failed, but by hanging: %v", r)
-					default:
-						t.Log(r)
-					}
+				onFakeClock(t, func(t *testing.T) {
+					newTestSuite(t, groupHarness(fault)).runChecks(t.Context(), checksNamed(t, name), func(r Result) {
+						switch {
+						case r.Outcome != want:
+							t.Errorf("it %v, but should have %v: %v", r.Outcome, want, r)
+						case strings.Contains(r.Seen, "watchdog"):
+							t.Errorf("it failed, but by hanging: %v", r)
+						default:
+							t.Log(r)
+						}
+					})
 				})
 			})
 		}

@@ -34,7 +34,7 @@ func overflows(ttl time.Duration) time.Duration {
 	return ttl
 }
 
-// waits tells apart, in one Locker, the grants that were waited for.
+// waits identifies the grants of one Locker that followed a wait.
 func waits(f *faulty, granted func(asked time.Time, lease locker.Lease) locker.Lease) {
 	f.acquire = func(ctx context.Context, req locker.Request) (locker.Lease, error) {
 		atOnce := req
@@ -58,7 +58,7 @@ func waiterCountsFromReply(f *faulty) {
 	})
 }
 
-// timerOfTheWait frees what nobody extends when a TTL has passed since the request began to wait.
+// timerOfTheWait counts a waiter's TTL from the start of its wait.
 func timerOfTheWait(f *faulty) {
 	var mu sync.Mutex
 	timers := make(map[string]*time.Timer)
@@ -79,7 +79,7 @@ func timerOfTheWait(f *faulty) {
 	}
 }
 
-// waitIsNotWithdrawn says that it has withdrawn a request, which goes on waiting.
+// waitIsNotWithdrawn reports a successful withdrawal but leaves the request queued.
 func waitIsNotWithdrawn(f *faulty) {
 	waiting := new(leases)
 	f.acquire = func(ctx context.Context, req locker.Request) (locker.Lease, error) {
@@ -95,7 +95,7 @@ func waitIsNotWithdrawn(f *faulty) {
 	}
 }
 
-// keepsLateGrants does not give back what it was granted too late.
+// keepsLateGrants does not release a grant that arrived too late.
 func keepsLateGrants(f *faulty) {
 	late := new(leases)
 	f.acquire = func(ctx context.Context, req locker.Request) (locker.Lease, error) {
@@ -113,7 +113,8 @@ func keepsLateGrants(f *faulty) {
 	}
 }
 
-// inTwoSteps looks who holds the key, and a little later releases or extends whoever does then.
+// inTwoSteps checks the owner, and a little later releases or extends whichever lease holds the
+// key.
 func inTwoSteps(extends bool) func() fault {
 	return func() fault {
 		newest := new(leases)
@@ -124,7 +125,7 @@ func inTwoSteps(extends bool) func() fault {
 				if holding, err := inspector.Inspect(ctx, lease.Key); err != nil || holding.ID != lease.ID {
 					return lease, false
 				}
-				sometimes(ctx, 35*time.Millisecond, 40*time.Millisecond) // as over a slow link
+				sometimes(ctx, 35*time.Millisecond, 40*time.Millisecond) // as on a slow network
 				return newest.get(lease.Key)
 			}
 			if !extends {
@@ -150,7 +151,7 @@ func inTwoSteps(extends bool) func() fault {
 	}
 }
 
-// recreate takes a lost lock again under its old token, if it is free.
+// recreate acquires a lost lock again with its old token, if the key is free.
 func recreate(ctx context.Context, f *faulty, lease locker.Lease) (locker.Lease, error) {
 	fresh, err := f.Locker.Acquire(ctx, locker.Request{Key: lease.Key, ID: lease.ID, TTL: lease.TTL, NoWait: true})
 	if err != nil {
@@ -170,7 +171,7 @@ func recreatesNowAndThen(f *faulty) {
 	}
 }
 
-// recreatesAfterRestart takes a server that has forgotten a lease for one that has not heard of it yet.
+// recreatesAfterRestart recreates a lease that the server has lost in a restart.
 func recreatesAfterRestart(f *faulty) {
 	f.extend = func(ctx context.Context, lease locker.Lease) (locker.Lease, error) {
 		fresh, err := f.Locker.Extend(ctx, lease)
@@ -191,7 +192,7 @@ func resetMeansHeld(f *faulty) {
 	}
 }
 
-// overtakes keeps a queue of those who wait, of which those who ask once know nothing.
+// overtakes lets NoWait requests bypass the queue.
 func overtakes() fault {
 	var mu sync.Mutex
 	queues := make(map[string][]string)
@@ -215,7 +216,7 @@ func overtakes() fault {
 				mu.Lock()
 				turn := queues[req.Key][0] == req.ID
 				mu.Unlock()
-				if turn || first { // the first shows that it waits
+				if turn || first { // the first shows that it is waiting
 					if lease, err := f.Locker.Acquire(ctx, atOnce); !errors.Is(err, locker.ErrHeld) {
 						return lease, err
 					}
@@ -228,7 +229,7 @@ func overtakes() fault {
 	}
 }
 
-// bareErrors does not tell what it was asked.
+// bareErrors returns errors that are not a *locker.Error.
 func bareErrors(f *faulty) {
 	bare := func(err error) error {
 		if wrapper, ok := errors.AsType[*locker.Error](err); ok {
@@ -243,7 +244,7 @@ func bareErrors(f *faulty) {
 	f.release = func(ctx context.Context, lease locker.Lease) error { return bare(f.Locker.Release(ctx, lease)) }
 }
 
-// grantOfAnother does not say whose grant it is.
+// grantOfAnother returns a lease that does not match its request.
 func grantOfAnother(f *faulty) {
 	f.acquire = func(ctx context.Context, req locker.Request) (locker.Lease, error) {
 		lease, err := f.Locker.Acquire(ctx, req)
@@ -252,7 +253,7 @@ func grantOfAnother(f *faulty) {
 	}
 }
 
-// closeLeavesWaits ends waits at this side only. Their places stay in the queue, and are kept alive when they are granted.
+// closeLeavesWaits ends waits only in the client. They stay queued, and are renewed once granted.
 func closeLeavesWaits() fault {
 	type answer struct {
 		lease locker.Lease
@@ -291,7 +292,7 @@ func closeLeavesWaits() fault {
 	}
 }
 
-// pilesUp keeps a goroutine, or a connection, of each request that was refused, until it is closed.
+// pilesUp leaks a goroutine or a connection for each refused request, until Close.
 func pilesUp(connections bool) fault {
 	return func(f *faulty) {
 		end := make(chan struct{})
@@ -327,7 +328,7 @@ func pilesUp(connections bool) fault {
 	}
 }
 
-// staysShort grants what is enough at first, and extends it by no more.
+// staysShort grants FirstTTL, and never extends to the full TTL.
 //
 //nolint:staticcheck // existing backends may still honor FirstTTL
 func staysShort(f *faulty) {

@@ -6,7 +6,7 @@ import (
 	"github.com/anishathalye/porcupine"
 )
 
-// TestLockModel judges histories that were made by hand. Every TTL is 100.
+// TestLockModel checks fixed histories. Every TTL is 100.
 func TestLockModel(t *testing.T) {
 	t.Parallel()
 	grant := func(id string, call, over int64, token uint64) operation {
@@ -25,6 +25,11 @@ func TestLockModel(t *testing.T) {
 		o.lost = true
 		return o
 	}
+	shared := func(o operation) operation {
+		o.shared = true
+		return o
+	}
+	read := func(id string, call, over int64, token uint64) operation { return shared(grant(id, call, over, token)) }
 	unknown := func(o operation) operation {
 		o.known, o.over = false, never
 		return o
@@ -51,6 +56,18 @@ func TestLockModel(t *testing.T) {
 		{"extended when another holds it", []operation{grant("a", 0, 1, 1), grant("b", 110, 111, 2), extend("a", 112, 113)}, false},
 		{"released when another holds it", []operation{grant("a", 0, 1, 1), grant("b", 110, 111, 2), release("a", 112, 113)}, false},
 		{"a release that says lost", []operation{grant("a", 0, 1, 1), grant("b", 110, 111, 2), lost(release("a", 112, 113)), held("c", 114, 115)}, true},
+
+		{"two readers", []operation{read("a", 0, 1, 2), read("b", 2, 3, 1), held("c", 4, 5)}, true},
+		{"two readers with one token", []operation{read("a", 0, 1, 1), read("b", 2, 3, 1)}, false},
+		{"a reader refused by a reader", []operation{read("a", 0, 1, 1), shared(held("b", 2, 3))}, false},
+		{"a reader refused by a writer that may have been granted", []operation{read("a", 0, 1, 1), unknown(grant("b", 110, 111, 0)), shared(held("c", 112, 113))}, true},
+		{"a reader beside a writer", []operation{grant("a", 0, 1, 1), read("b", 2, 3, 2)}, false},
+		{"a reader with an old token", []operation{grant("a", 0, 1, 2), release("a", 2, 3), read("b", 4, 5, 1)}, false},
+		{"a writer after one of two readers", []operation{read("a", 0, 1, 1), read("b", 2, 3, 2), release("b", 4, 5), grant("c", 6, 7, 3)}, false},
+		{"a writer after the first reader's TTL", []operation{read("a", 0, 1, 1), read("b", 50, 51, 2), grant("c", 110, 111, 3)}, false},
+		{"a writer after both readers", []operation{read("a", 0, 1, 1), read("b", 50, 51, 2), release("b", 52, 53), grant("c", 110, 111, 3)}, true},
+		{"a writer below a reader's token", []operation{read("a", 0, 1, 3), read("b", 2, 3, 1), grant("c", 110, 111, 2)}, false},
+		{"one reader lost and one extended", []operation{read("a", 0, 1, 1), read("b", 50, 51, 2), lost(extend("a", 110, 111)), extend("b", 112, 113)}, true},
 	} {
 		var history []porcupine.Operation
 		for i, op := range c.history {

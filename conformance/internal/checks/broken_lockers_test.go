@@ -47,6 +47,14 @@ var brokenLockers = []faultyLocker{
 	{name: "polls", checks: []string{"handover"}, client: polls(func(int) time.Duration { return 100 * time.Millisecond })},
 	{name: "no order", checks: []string{"fair"}, client: polls(func(int) time.Duration { return 10 * time.Millisecond })},
 	{name: "one starves", checks: []string{"fair"}, client: polls(oneStarves), promises: notFair},
+	{name: "polls without ever yielding", checks: []string{"load-starvation"}, client: polls(func(int) time.Duration { return 5 * time.Second }), promises: notFair},
+	{name: "resends renewals", checks: []string{"load-stall"}, client: always(resendsRenewals)},
+	{name: "every error is a refusal", checks: []string{"errors-are-not-answers", "refused-wait"}, client: always(alwaysRefused)},
+	{name: "the timer is set after the grant", checks: []string{"abandoned-acquire"}, client: always(timerAfterGrant)},
+	{name: "hides a cancellation", checks: []string{"cancel-blocked"}, client: always(hidesCancellation)},
+	{name: "unwraps past a key prefix", checks: []string{"inspect"}, server: always(unwrapsPastPrefix)},
+	{name: "a lost waiter is granted", checks: []string{"waiter-loses-session"}, client: always(lostWaiter(true))},
+	{name: "a lost waiter waits forever", checks: []string{"waiter-loses-session"}, client: always(lostWaiter(false))},
 	{name: "a client waits twice", checks: []string{"one-remote-waiter"}, server: always(waitsTwice)},
 	{name: "waiters block the heartbeat", checks: []string{"small-pool"}, client: always(fewAtOnce)},
 	{name: "late free", checks: []string{"dropped-locker"}, server: always(ttlAtServer(triple))},
@@ -101,14 +109,17 @@ var brokenLockers = []faultyLocker{
 	{name: "lost is called twice", checks: []string{"lost-is-called-once"}, server: always(lostTwice)},
 	{name: "inspect that knows nothing", checks: []string{"inspect"}, server: sees(nothing)},
 	{name: "inspect that is late", checks: []string{"inspect"}, server: sees(theFirst())},
+	{name: "tokens in the server's order", checks: []string{"inspect"}, server: inspectsInBatches(tokenBatches{sorted: true})},
+	{name: "inspects in batches for anyone", checks: []string{"inspect"}, server: inspectsInBatches(tokenBatches{forAnyone: true})},
 	{name: "list that forgets one", checks: []string{"list"}, server: listsBut},
 	{name: "list that does not end", checks: []string{"list"}, server: listsOn},
 	{name: "break without a look at the token", checks: []string{"break", "token-range"}, server: breaksAnything},
 }
 
-// mendedLockers are made like broken ones, and pass.
+// mendedLockers resemble the broken ones, but are correct and must pass.
 var mendedLockers = []faultyLocker{
 	{name: "server that is killed", checks: []string{"restart", "restart-without-data", "token-survives-crash"}},
+	{name: "an acquire of four round trips", checks: []string{"conservative-deadline"}, client: always(readsThrice)},
 	{name: "a wait that is told too late", checks: []string{"wait-bound"}, client: always(forgetsHeldOnce)},
 	{name: "a greeting before the first request", checks: []string{"fair"}, client: always(greets)},
 	{name: "a session that ends with its locks", checks: []string{"evicted-by-reset"}, client: always(sessions(false)), promises: freesOnDisconnect},
@@ -118,7 +129,7 @@ var mendedLockers = []faultyLocker{
 	{name: "fast polls", checks: []string{"fair"}, client: polls(func(int) time.Duration { return time.Millisecond }), promises: notFair},
 }
 
-// always makes a fault without a state that Lockers share.
+// always adapts a fault that shares no state between Lockers.
 func always(f fault) func() fault { return func() fault { return f } }
 
 func noLossReport(caps *locker.Capabilities) { caps.ReportsLoss = false }
@@ -129,14 +140,14 @@ func notFair(caps *locker.Capabilities) { caps.Fair, caps.Notifies = false, fals
 
 const fallbackPeriod = 50 * time.Millisecond
 
-// longFallback is so long that nobody takes a poll for a wake-up, however much the suite allows a slow machine.
+// longFallback is long enough that a poll cannot be mistaken for a notification.
 var longFallback = 4 * slack()
 
 func slowFallback(caps *locker.Capabilities) { caps.Fallback, caps.Fair = 2*longFallback, false }
 
 func fallback(caps *locker.Capabilities) { caps.Fallback, caps.Fair = 4*fallbackPeriod, false }
 
-// leases is a set of leases that some Lockers share.
+// leases is a set of leases that is safe for concurrent use.
 type leases struct {
 	mu    sync.Mutex
 	known map[string]locker.Lease
@@ -170,7 +181,7 @@ func (s *leases) all() []locker.Lease {
 	return slices.Collect(maps.Values(s.known))
 }
 
-// remember notes the newest grant of each key.
+// remember records the newest grant of each key.
 func (s *leases) remember(f *faulty) {
 	acquire := f.acquire
 	f.acquire = func(ctx context.Context, req locker.Request) (locker.Lease, error) {
@@ -209,7 +220,7 @@ func extendWithoutOwner() fault {
 	}
 }
 
-// extendThatRecreates writes the lock again when it is gone, and takes it away from a successor or not.
+// extendThatRecreates recreates a lost lock. If steals is set, it even replaces a successor.
 func extendThatRecreates(steals bool) func() fault {
 	return func() fault {
 		newest := new(leases)
@@ -226,7 +237,7 @@ func extendThatRecreates(steals bool) func() fault {
 					return fresh, err
 				}
 				if holder, ok := newest.get(lease.Key); ok && steals {
-					_ = f.Locker.Release(ctx, holder) // it may be over too
+					_ = f.Locker.Release(ctx, holder) // it may have ended too
 				}
 				fresh, err = acquire(ctx, locker.Request{Key: lease.Key, ID: lease.ID, TTL: lease.TTL, NoWait: true})
 				if errors.Is(err, locker.ErrHeld) {
@@ -256,7 +267,7 @@ func grantFromReply(f *faulty) {
 	}
 }
 
-// renewedWithoutAnswer takes every renewal for done that it could send. So the deadline never comes.
+// renewedWithoutAnswer treats a renewal that timed out as a success, so the lock never expires.
 func renewedWithoutAnswer(f *faulty) {
 	f.extend = func(ctx context.Context, lease locker.Lease) (locker.Lease, error) {
 		ctx, cancel := context.WithTimeout(ctx, lease.TTL/10)
@@ -270,6 +281,90 @@ func renewedWithoutAnswer(f *faulty) {
 	}
 }
 
+// resendsRenewals repeats an Extend that gets no quick reply.
+func resendsRenewals(f *faulty) {
+	f.extend = func(ctx context.Context, lease locker.Lease) (locker.Lease, error) {
+		for {
+			attempt, cancel := context.WithTimeout(ctx, 250*time.Millisecond)
+			fresh, err := f.Locker.Extend(attempt, lease)
+			cancel()
+			if ctx.Err() != nil || !errors.Is(err, context.DeadlineExceeded) {
+				return fresh, err
+			}
+		}
+	}
+}
+
+// alwaysRefused claims that no failed Acquire has left anything behind.
+func alwaysRefused(f *faulty) {
+	f.acquire = func(ctx context.Context, req locker.Request) (locker.Lease, error) {
+		lease, err := f.Locker.Acquire(ctx, req)
+		if !known(err) {
+			err = errors.Join(err, locker.ErrRefused)
+		}
+		return lease, err
+	}
+}
+
+// timerAfterGrant takes the key with one request and sets its TTL with another.
+func timerAfterGrant(f *faulty) {
+	f.acquire = func(ctx context.Context, req locker.Request) (locker.Lease, error) {
+		ttl := req.TTL
+		req.TTL = time.Hour
+		lease, err := f.Locker.Acquire(ctx, req)
+		if err != nil {
+			return lease, err
+		}
+		lease.TTL = ttl
+		return f.Locker.Extend(ctx, lease)
+	}
+}
+
+func hidesCancellation(f *faulty) {
+	f.extend = func(ctx context.Context, lease locker.Lease) (locker.Lease, error) {
+		fresh, err := f.Locker.Extend(ctx, lease)
+		if errors.Is(err, context.Canceled) {
+			err = errors.New("i/o timeout")
+		}
+		return fresh, err
+	}
+}
+
+func unwrapsPastPrefix(f *faulty) {
+	renamesKeys(func(key string) string { return "prefix/" + key })(f)
+	f.opaque = false
+}
+
+// lostWaiter mishandles a waiter that has lost its place: it takes that for a grant, or ignores it.
+func lostWaiter(granted bool) fault {
+	return func(f *faulty) {
+		f.acquire = func(ctx context.Context, req locker.Request) (locker.Lease, error) {
+			lease, err := f.Locker.Acquire(ctx, req)
+			switch {
+			case err == nil || req.NoWait:
+			case granted:
+				return locker.Lease{Key: req.Key, ID: req.ID, Token: 1, TTL: req.TTL, Start: time.Now()}, nil
+			default:
+				<-ctx.Done()
+			}
+			return lease, err
+		}
+	}
+}
+
+// readsThrice is correct. Its Acquire takes four round trips and counts the lease from the first.
+func readsThrice(f *faulty) {
+	f.acquire = func(ctx context.Context, req locker.Request) (locker.Lease, error) {
+		start := time.Now()
+		for range 3 {
+			_ = f.Locker.Release(ctx, locker.Lease{Key: req.Key, ID: "read"})
+		}
+		lease, err := f.Locker.Acquire(ctx, req)
+		lease.Start = start
+		return lease, err
+	}
+}
+
 func errorMeansLost(f *faulty) {
 	f.extend = func(ctx context.Context, lease locker.Lease) (locker.Lease, error) {
 		fresh, err := f.Locker.Extend(ctx, lease)
@@ -280,7 +375,7 @@ func errorMeansLost(f *faulty) {
 	}
 }
 
-// heartbeatOfItsOwn does not know of releases.
+// heartbeatOfItsOwn keeps renewing leases after their release.
 func heartbeatOfItsOwn(f *faulty) {
 	ctx, cancel := context.WithCancel(context.Background())
 	var heartbeats sync.WaitGroup
@@ -319,7 +414,7 @@ func sharedCounter() fault {
 	}
 }
 
-// waitGoesOn leaves the queue a little after it has said so, and has no clean-up.
+// waitGoesOn leaves the queue a little after it has returned, and ignores withdrawals.
 func waitGoesOn(f *faulty) {
 	type answer struct {
 		lease locker.Lease
@@ -349,7 +444,7 @@ func waitGoesOn(f *faulty) {
 	}
 }
 
-// reentrant is a session that may enter again what it has locked.
+// reentrant lets one Locker acquire a key that it already holds.
 func reentrant(f *faulty) {
 	held := new(leases)
 	f.acquire = func(ctx context.Context, req locker.Request) (locker.Lease, error) {
@@ -368,7 +463,7 @@ func reentrant(f *faulty) {
 	}
 }
 
-// waiterNeverExpires gives those who had to wait a lock that has no timer.
+// waiterNeverExpires renews a lease forever if it was granted after a wait.
 func waiterNeverExpires(f *faulty) {
 	f.acquire = func(ctx context.Context, req locker.Request) (locker.Lease, error) {
 		atOnce := req
@@ -388,7 +483,7 @@ func waiterNeverExpires(f *faulty) {
 	}
 }
 
-// ttlAtServer keeps locks for another time than it says.
+// ttlAtServer stores another TTL than it reports.
 func ttlAtServer(real func(ttl time.Duration) time.Duration) fault {
 	return func(f *faulty) {
 		f.acquire = func(ctx context.Context, req locker.Request) (locker.Lease, error) {
@@ -412,7 +507,7 @@ func half(ttl time.Duration) time.Duration { return ttl / 2 }
 
 func triple(ttl time.Duration) time.Duration { return 3 * ttl }
 
-// renamesKeys keeps locks under other names at the server.
+// renamesKeys stores each lock under name(key).
 func renamesKeys(name func(key string) string) fault {
 	return func(f *faulty) {
 		f.opaque = true
@@ -437,7 +532,7 @@ func renamesKeys(name func(key string) string) fault {
 	}
 }
 
-// hashed names locks by numbers. Keys that are refused stay as they are.
+// hashed replaces valid keys with their hashes.
 func hashed(hash func(key string) uint32) func(key string) string {
 	return func(key string) string {
 		if (locker.Request{Key: key, ID: "any", TTL: time.Second}).Validate() != nil {
@@ -465,7 +560,7 @@ func releasesOnce() fault {
 	}
 }
 
-// extendsAll renews whatever lives on the same connection.
+// extendsAll renews all leases of a Locker whenever one is renewed, like a shared session.
 func extendsAll(f *faulty) {
 	mine := new(leases)
 	f.acquire = func(ctx context.Context, req locker.Request) (locker.Lease, error) {
@@ -477,14 +572,14 @@ func extendsAll(f *faulty) {
 	}
 	f.extend = func(ctx context.Context, lease locker.Lease) (locker.Lease, error) {
 		for _, neighbour := range mine.all() {
-			_, _ = f.Locker.Extend(ctx, neighbour) // it may be over
+			_, _ = f.Locker.Extend(ctx, neighbour) // it may have ended
 		}
 		return f.Locker.Extend(ctx, lease)
 	}
 }
 
-// freesByClock releases each lease when its time is over, because the server may keep it for a neighbour. Unless it asks, it calls it lost then, also
-// if the release has not come through.
+// freesByClock releases each lease at its deadline, because a shared session may keep it alive.
+// Unless asks is set, it then returns ErrLost without confirmation from the server.
 func freesByClock(asks bool) fault {
 	return func(f *faulty) {
 		mine := new(leases)
@@ -498,7 +593,7 @@ func freesByClock(asks bool) fault {
 			}
 			ctx, cancel := context.WithTimeout(context.Background(), lease.TTL)
 			defer cancel()
-			_ = f.Locker.Release(ctx, lease) // it may not come through
+			_ = f.Locker.Release(ctx, lease) // it may not arrive
 		}
 		f.acquire = func(ctx context.Context, req locker.Request) (locker.Lease, error) {
 			lease, err := f.Locker.Acquire(ctx, req)

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"iter"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -11,7 +12,7 @@ import (
 	"github.com/locker/locker"
 )
 
-// operated is a Locker of which operators see and do something else than is so.
+// operated is a Locker with a replaceable Inspect, List and Break.
 type operated struct {
 	*connection
 	inspect func(context.Context, string) (locker.Holding, error)
@@ -27,7 +28,7 @@ func (o *operated) List(ctx context.Context) iter.Seq2[locker.Holding, error] { 
 
 func (o *operated) Break(ctx context.Context, held locker.Holding) error { return o.breaks(ctx, held) }
 
-// operators makes a fault of what operators see and do.
+// operators returns a fault in Inspect, List or Break.
 func operators(change func(o *operated)) func() fault {
 	return always(func(f *faulty) {
 		c := f.Locker.(*connection)
@@ -37,7 +38,7 @@ func operators(change func(o *operated)) func() fault {
 	})
 }
 
-// sees makes an Inspect that answers something else than is so.
+// sees returns a fault that changes the result of Inspect.
 func sees(other func(locker.Holding) locker.Holding) func() fault {
 	return operators(func(o *operated) {
 		o.inspect = func(ctx context.Context, key string) (locker.Holding, error) {
@@ -47,9 +48,38 @@ func sees(other func(locker.Holding) locker.Holding) func() fault {
 	})
 }
 
+// tokenBatches is a BatchInspector with optional faults.
+type tokenBatches struct {
+	*connection
+	sorted    bool // the tokens are in the order of the sorted keys
+	forAnyone bool
+}
+
+func inspectsInBatches(b tokenBatches) func() fault {
+	return always(func(f *faulty) { f.Locker = tokenBatches{f.Locker.(*connection), b.sorted, b.forAnyone} })
+}
+
+func (b tokenBatches) InspectsFor(i locker.Inspector) bool {
+	return b.forAnyone || i == locker.Inspector(b)
+}
+
+func (b tokenBatches) InspectTokens(ctx context.Context, keys []string) (tokens []uint64, _ error) {
+	if b.sorted {
+		keys = slices.Sorted(slices.Values(keys))
+	}
+	for _, key := range keys {
+		holding, err := b.Inspect(ctx, key)
+		if err != nil {
+			return nil, err
+		}
+		tokens = append(tokens, holding.Token)
+	}
+	return tokens, nil
+}
+
 func nothing(h locker.Holding) locker.Holding { return locker.Holding{Key: h.Key, Waiters: -1} }
 
-// theFirst tells for ever of the first holder of a key.
+// theFirst always reports the first holder of a key.
 func theFirst() func(locker.Holding) locker.Holding {
 	var mu sync.Mutex
 	first := make(map[string]locker.Holding)
@@ -113,7 +143,7 @@ func breaksAnything() fault {
 	})()
 }
 
-// firstLabel tells the label of the first who ever held the key.
+// firstLabel always reports the label of a key's first holder.
 func firstLabel() fault {
 	first := new(leases)
 	return func(f *faulty) {
@@ -131,7 +161,7 @@ func firstLabel() fault {
 	}
 }
 
-// cutLabels has room for 63 bytes.
+// cutLabels truncates labels to 63 bytes.
 func cutLabels(f *faulty) {
 	f.acquire = func(ctx context.Context, req locker.Request) (locker.Lease, error) {
 		label := req.Holder
@@ -145,7 +175,7 @@ func cutLabels(f *faulty) {
 	}
 }
 
-// remainsOfAnother tells a refused request its own TTL.
+// remainsOfAnother reports a refused request's own TTL as the remaining time.
 func remainsOfAnother(f *faulty) {
 	f.acquire = func(ctx context.Context, req locker.Request) (locker.Lease, error) {
 		lease, err := f.Locker.Acquire(ctx, req)
@@ -191,7 +221,7 @@ func lostTwice(f *faulty) {
 	}
 }
 
-// changing promises another Fallback each time.
+// changing declares another Fallback on each call.
 func changing() func(*locker.Capabilities) {
 	var asked atomic.Int64
 	return func(caps *locker.Capabilities) { caps.Fallback += fallbackPeriod * time.Duration(asked.Add(1)) }

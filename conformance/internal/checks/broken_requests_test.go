@@ -10,9 +10,9 @@ import (
 	"github.com/locker/locker"
 )
 
-// eachTryIsNew does not know a request that comes again.
+// eachTryIsNew does not recognize a repeated request.
 func eachTryIsNew() fault {
-	granted := new(leases) // by the ID that the caller knows
+	granted := new(leases) // by the caller's ID
 	inside := func(lease locker.Lease) locker.Lease {
 		if known, ok := granted.get(lease.ID); ok {
 			lease.ID = known.ID
@@ -39,7 +39,7 @@ func eachTryIsNew() fault {
 	}
 }
 
-// comesBack makes a request that the server refuses again, as another.
+// comesBack retries a refused request under a new ID.
 func comesBack(f *faulty) {
 	f.acquire = func(ctx context.Context, req locker.Request) (locker.Lease, error) {
 		lease, err := f.Locker.Acquire(ctx, req)
@@ -51,7 +51,7 @@ func comesBack(f *faulty) {
 	}
 }
 
-// closeWaitsForAnswers to renewals, however long they take.
+// closeWaitsForAnswers makes Close wait for the replies to renewals, however long they take.
 func closeWaitsForLists(f *faulty) { f.Locker = &waitsForLists{Locker: f.Locker} }
 
 type waitsForLists struct {

@@ -13,21 +13,21 @@ import (
 
 var errKilled = errors.New("connection reset: the server was killed")
 
-// mortal is a server that can be killed. It comes back without its locks; but the last token it has written down,
-// unless it forgets that too.
+// mortal is a server that can be killed. It restarts without its locks, but remembers its last
+// token unless forgets is set.
 type mortal struct {
 	forgets bool
 
 	mu     sync.Mutex
 	life   *life
 	last   uint64        // token
-	paused chan struct{} // nil unless it stands still; closed when it goes on
+	paused chan struct{} // set while the server is paused; closed when it resumes
 }
 
-// life is the time between two restarts.
+// life is the server's state between two restarts.
 type life struct {
 	store *membackend.Store
-	base  uint64 // is added to the store's tokens
+	base  uint64 // added to the store's tokens
 	ctx   context.Context
 	end   context.CancelFunc
 }
@@ -69,7 +69,7 @@ func (m *mortal) resume(context.Context) error {
 	return nil
 }
 
-// stands waits while the server stands still.
+// stands blocks while the server is paused.
 func (m *mortal) stands(ctx context.Context) error {
 	m.mu.Lock()
 	paused := m.paused
@@ -85,7 +85,7 @@ func (m *mortal) stands(ctx context.Context) error {
 	}
 }
 
-// leftovers are the locks that are held; those that are held for a day count as immortal.
+// leftovers lists the held locks. Those with more than a day left count as never expiring.
 func (m *mortal) leftovers(context.Context) (all, immortal []string, err error) {
 	for _, holding := range m.store().Holdings() {
 		all = append(all, holding.Key)
@@ -104,7 +104,7 @@ func (m *mortal) now() *life {
 
 func (m *mortal) store() *membackend.Store { return m.now().store }
 
-// connect makes one more client.
+// connect returns a new client.
 func (m *mortal) connect() locker.Locker {
 	c := &connection{server: m}
 	c.ctx, c.close = context.WithCancelCause(context.Background())
@@ -118,7 +118,7 @@ type connection struct {
 	close  context.CancelCauseFunc
 }
 
-// call makes one request in the server's present life, whose end is the request's.
+// call makes one request, which a restart interrupts.
 func (c *connection) call(ctx context.Context, request func(context.Context, *life, locker.Locker) error) error {
 	now := c.server.now()
 	ctx, cancel := context.WithCancelCause(ctx)

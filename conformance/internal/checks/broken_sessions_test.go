@@ -8,8 +8,8 @@ import (
 	"github.com/locker/locker"
 )
 
-// sessions makes Lockers whose locks end with a connection, as those of a database do. One that comes back after a reset
-// takes its locks again, if they are free.
+// sessions makes Lockers whose locks end with their connection, as in a database. The broken
+// variant reacquires its locks after a reset.
 func sessions(comesBack bool) fault {
 	return func(f *faulty) {
 		open, end := context.WithCancel(context.Background())
@@ -31,9 +31,9 @@ func sessions(comesBack bool) fault {
 			}
 			context.AfterFunc(open, func() { _ = session.Close() })
 			go func() {
-				_, _ = there.Read(make([]byte, 1)) // until the end
+				_, _ = there.Read(make([]byte, 1)) // until the connection ends
 				ended.put(lease.ID, lease)
-				_ = server.Break(context.Background(), locker.Holding{Key: lease.Key, Token: lease.Token}) // it may be over
+				_ = server.Break(context.Background(), locker.Holding{Key: lease.Key, Token: lease.Token}) // it may have ended
 			}()
 			return lease, nil
 		}

@@ -9,27 +9,29 @@ import (
 	"strconv"
 	"strings"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/locker/locker"
 	"github.com/locker/locker/internal/servertest"
 )
 
-// faultyLocker keeps the contract but for one clause. A suite that passes it is broken itself.
+// faultyLocker is a backend with one planted bug, which the suite must catch.
 type faultyLocker struct {
 	name   string
 	checks []string // each must fail
-	// How it is broken: at the server, or at the client's end of the link. Either is called once for a run of the
-	// suite, so that it can keep a state, and the fault that it returns is put into each Locker.
+	// The bug is planted on the server's or the client's side of the Network. Each function is
+	// called once per suite, so that Lockers can share state, and its fault is applied to every
+	// Locker.
 	server, client func() fault
-	forgets        bool                       // the last token, when the server restarts
-	promises       func(*locker.Capabilities) // beyond those of an honest locker
+	forgets        bool                       // loses the last token in a restart
+	promises       func(*locker.Capabilities) // changes the declared capabilities
 }
 
-// fault changes how a Locker answers.
+// fault changes the behavior of a Locker.
 type fault func(f *faulty)
 
-// faulty is a Locker of which some methods are replaced.
+// faulty is a Locker with replaceable methods.
 type faulty struct {
 	locker.Locker
 	net      *Network
@@ -37,9 +39,9 @@ type faulty struct {
 	extend   func(context.Context, locker.Lease) (locker.Lease, error)
 	release  func(context.Context, locker.Lease) error
 	close    func()
-	passes   func() bool // whether a wake-up gets through; the Network tells if it is nil
+	passes   func() bool // whether a notification gets through; if nil, the Network decides
 	promises func(*locker.Capabilities)
-	opaque   bool // what the Locker inside knows of its waiters is not true any more
+	opaque   bool // hides the optional interfaces of the inner Locker
 }
 
 func with(l locker.Locker, net *Network, broken fault) locker.Locker {
@@ -81,7 +83,7 @@ func (f *faulty) Unwrap() locker.Locker {
 	return f.Locker
 }
 
-// harness is a server of its own behind a network, with the fault in its place.
+// harness returns a harness with a new server and the planted bug.
 func (l faultyLocker) harness(t *testing.T) Harness {
 	t.Helper()
 	var server, client fault
@@ -93,7 +95,8 @@ func (l faultyLocker) harness(t *testing.T) Harness {
 	}
 	s := newMortal(l.forgets)
 	return Harness{
-		TTL: 500 * time.Millisecond,
+		TTL:        500 * time.Millisecond,
+		StrictLoad: true,
 		Open: func(_ context.Context, net *Network) (locker.Locker, error) {
 			front := with(net.Wrap(with(s.connect(), net, server)), net, client)
 			return with(front, net, func(f *faulty) { f.promises = l.promises }), nil
@@ -104,13 +107,16 @@ func (l faultyLocker) harness(t *testing.T) Harness {
 			}
 			return nil
 		},
-		Server:    Server{Pause: s.pause, Resume: s.resume, Crash: s.restart, Restart: s.restart, Wipe: s.restart},
+		Server: Server{Pause: s.pause, Resume: s.resume, Crash: s.restart, Restart: s.restart, Wipe: s.restart},
+		EndWait: func(ctx context.Context, waiting locker.Request) error {
+			return s.store().Locker().Release(ctx, locker.Lease{Key: waiting.Key, ID: waiting.ID})
+		},
 		Leftovers: s.leftovers,
 		Artifacts: t.TempDir(),
 	}
 }
 
-// checksNamed finds checks of the suite.
+// checksNamed returns the named checks.
 func checksNamed(t *testing.T, names ...string) []check {
 	t.Helper()
 	var found []check
@@ -125,7 +131,7 @@ func checksNamed(t *testing.T, names ...string) []check {
 	return found
 }
 
-// TestMain lets more tests run at a time than elsewhere: they spend their time in waiting.
+// TestMain raises the parallelism, because the tests mostly wait.
 func TestMain(m *testing.M) {
 	flag.Parse()
 	parallel := flag.Lookup("test.parallel").Value
@@ -135,53 +141,63 @@ func TestMain(m *testing.M) {
 	os.Exit(m.Run())
 }
 
-// TestBrokenLockers runs the checks that are meant for each broken locker. Each of them must fail by what it sees,
-// not by its watchdog, which would tell nobody what is broken.
+// onFakeClock runs a test in which no stall of the machine can hide a bug or expire a lease.
+func onFakeClock(t *testing.T, test func(*testing.T)) {
+	t.Helper()
+	synctest.Test(t, func(t *testing.T) {
+		test(t)
+		time.Sleep(time.Hour) // Let the goroutines of a planted bug end.
+	})
+}
+
+// TestBrokenLockers verifies that each planted bug fails its checks by an assertion. A watchdog
+// timeout would not say what is broken.
 func TestBrokenLockers(t *testing.T) {
 	servertest.Long(t)
 	t.Parallel()
-	for _, broken := range brokenLockers {
+	for _, broken := range slices.Concat(brokenLockers, brokenReaders) {
 		t.Run(strings.ReplaceAll(broken.name, " ", "-"), func(t *testing.T) {
 			t.Parallel()
-			s := newTestSuite(t, broken.harness(t))
-			s.late = func(time.Time) time.Duration { return 0 } // Some faults occur only once.
-			s.runChecks(t.Context(), checksNamed(t, broken.checks...), func(r Result) {
-				switch {
-				case r.Outcome != Failed:
-					t.Errorf("a locker with the fault %q has survived: %v", broken.name, r)
-				case strings.Contains(r.Seen, "watchdog") || strings.Contains(r.Seen, "goroutines are left"):
-					t.Errorf("a locker with the fault %q failed, but by hanging: %v", broken.name, r)
-				default:
-					t.Log(r)
-				}
+			run := onFakeClock
+			if slices.Contains(broken.checks, "nothing-piles-up") {
+				// It only counts, and on a fake clock it would poll thousands of goroutine profiles.
+				run = func(t *testing.T, test func(*testing.T)) { test(t) }
+			}
+			run(t, func(t *testing.T) {
+				s := newTestSuite(t, broken.harness(t))
+				s.late = func(time.Time) time.Duration { return 0 } // Some faults occur only once.
+				s.runChecks(t.Context(), checksNamed(t, broken.checks...), func(r Result) {
+					switch {
+					case r.Outcome != Failed:
+						t.Errorf("a locker with the fault %q has survived: %v", broken.name, r)
+					case strings.Contains(r.Seen, "watchdog") || strings.Contains(r.Seen, "goroutines are left"):
+						t.Errorf("a locker with the fault %q failed, but by hanging: %v", broken.name, r)
+					default:
+						t.Log(r)
+					}
+				})
 			})
 		})
 	}
 }
 
-// provenElsewhere are the checks that no broken locker fails, and why.
+// provenElsewhere lists the checks that have no planted bug, with the reason.
 var provenElsewhere = map[string]string{
-	"release-on-dead-ctx":  "a Locker gets no dead ctx from a Client: it is the Client that is checked",
-	"holder-dies":          "needs a process on the same server: backends with a server run it",
-	"process-pause":        "needs a process on the same server: backends with a server run it",
-	"waiter-loses-session": "needs a server with sessions",
+	"release-on-dead-ctx": "a Locker gets no dead ctx from a Client: it is the Client that is checked",
+	"holder-dies":         "needs a process on the same server: backends with a server run it",
+	"process-pause":       "needs a process on the same server: backends with a server run it",
 }
 
-// TestEachCheckHasFailed looks for checks that nobody has seen failing. The checks about the Network are seen failing by
-// TestNetworkChecksFailWithoutTheNetwork.
+// TestEachCheckHasFailed verifies that every check has a planted bug. The network checks are
+// covered by TestNetworkChecksFailWithoutTheNetwork.
 func TestEachCheckHasFailed(t *testing.T) {
 	t.Parallel()
 	proven := make(map[string]bool)
-	for _, broken := range brokenLockers {
-		for _, name := range broken.checks {
-			proven[name] = true
-		}
+	for name := range plantedPairs(t) {
+		proven[name] = true
 	}
 	proven["interleaved-at-expiry"] = true // by TestServerSideRaceIsCaughtWithPollingWaiters
 	proven["wait-ends-in-outage"] = true   // by TestHiddenOutageIsReported
-	for _, planted := range plantedBugs {
-		proven[planted.check] = true
-	}
 	for name := range brokenClusters {
 		proven[name] = true
 	}
@@ -198,24 +214,26 @@ func TestEachCheckHasFailed(t *testing.T) {
 	}
 }
 
-// TestMendedLockers runs the same checks on lockers without a fault: so it is the fault that fails them.
+// TestMendedLockers verifies that correct variants of the broken backends pass the same checks.
 func TestMendedLockers(t *testing.T) {
 	servertest.Long(t)
 	t.Parallel()
 	for _, mended := range mendedLockers {
 		t.Run(strings.ReplaceAll(mended.name, " ", "-"), func(t *testing.T) {
 			t.Parallel()
-			s := newTestSuite(t, mended.harness(t))
-			s.runChecks(t.Context(), checksNamed(t, mended.checks...), func(r Result) {
-				if r.Outcome != Passed {
-					t.Error(r)
-				}
+			onFakeClock(t, func(t *testing.T) {
+				s := newTestSuite(t, mended.harness(t))
+				s.runChecks(t.Context(), checksNamed(t, mended.checks...), func(r Result) {
+					if r.Outcome != Passed {
+						t.Error(r)
+					}
+				})
 			})
 		})
 	}
 }
 
-// TestTwoSuitesAtOnce runs two suites on one server: neither sees what the other does, even without prefixes.
+// TestTwoSuitesAtOnce verifies that two suites can share a server without key prefixes.
 func TestTwoSuitesAtOnce(t *testing.T) {
 	servertest.Long(t)
 	t.Parallel()

@@ -4,7 +4,6 @@ import (
 	"context"
 	"crypto/rand"
 	"errors"
-	mathrand "math/rand/v2"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -12,17 +11,17 @@ import (
 	"github.com/locker/locker"
 )
 
-// secondHolders grants, once in a while, a key that is held.
+// secondHolders grants every tenth request for a key that is held.
 func secondHolders() fault {
 	extra := new(leases)
-	var newest atomic.Uint64
+	var newest, conflicts atomic.Uint64
 	return func(f *faulty) {
 		f.acquire = func(ctx context.Context, req locker.Request) (locker.Lease, error) {
 			atOnce := req
 			atOnce.NoWait = true
 			lease, err := f.Locker.Acquire(ctx, atOnce)
 			switch {
-			case errors.Is(err, locker.ErrHeld) && mathrand.N(10) == 0:
+			case errors.Is(err, locker.ErrHeld) && conflicts.Add(1)%10 == 0:
 				lease = locker.Lease{Key: req.Key, ID: req.ID, Token: newest.Add(1), TTL: req.TTL, Start: time.Now()}
 				extra.put(req.ID, lease)
 				return lease, nil
@@ -50,13 +49,13 @@ func secondHolders() fault {
 	}
 }
 
-// bells wake those who wait for a key.
+// bells notify the waiters for a key.
 type bells struct {
 	mu      sync.Mutex
 	waiting map[string]map[chan struct{}]func() bool
 }
 
-// hang adds a bell that rings for a key if the wake-up passes the link.
+// hang subscribes to a key's releases. A notification arrives only if it passes the Network.
 func (b *bells) hang(key string, passes func() bool) (bell chan struct{}, remove func()) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -79,13 +78,14 @@ func (b *bells) ring(key string) {
 		if passes() {
 			select {
 			case bell <- struct{}{}:
-			default: // it has been rung already
+			default: // a notification is already pending
 			}
 		}
 	}
 }
 
-// wakeUps makes Lockers that ask again when the key is released, and every so often unless that is zero.
+// wakeUps makes waiters retry after each release, and also periodically unless the interval is
+// zero.
 func wakeUps(every time.Duration) func() fault {
 	return func() fault {
 		shared := &bells{waiting: make(map[string]map[chan struct{}]func() bool)}
@@ -109,7 +109,7 @@ func wakeUps(every time.Duration) func() fault {
 	}
 }
 
-// deafAfterACut makes Lockers that miss all wake-ups after the first one that was lost.
+// deafAfterACut makes waiters miss all notifications after the first lost one.
 func deafAfterACut(every time.Duration) func() fault {
 	return func() fault {
 		hears := wakeUps(every)()
@@ -127,7 +127,7 @@ func deafAfterACut(every time.Duration) func() fault {
 	}
 }
 
-// polls makes Lockers that ask again after a pause. The n-th Locker has the pause of n.
+// polls makes waiters poll. The n-th Locker pauses for pause(n).
 func polls(pause func(n int) time.Duration) func() fault {
 	return func() fault {
 		var lockers atomic.Int64
@@ -141,7 +141,7 @@ func polls(pause func(n int) time.Duration) func() fault {
 	}
 }
 
-// oneStarves makes the first Locker of the check slow; the suite itself has opened one before.
+// oneStarves slows the check's first Locker, which is the suite's second.
 func oneStarves(n int) time.Duration {
 	if n == 2 {
 		return 3 * time.Second
@@ -149,8 +149,8 @@ func oneStarves(n int) time.Duration {
 	return time.Millisecond
 }
 
-// askAgain asks when the bell rings, and after each pause unless that is zero, until the answer is another than
-// ErrHeld.
+// askAgain retries while the key is held: after each notification, and after each pause unless it
+// is zero.
 func askAgain(ctx context.Context, l locker.Locker, req locker.Request, bell <-chan struct{}, pause time.Duration) (locker.Lease, error) {
 	atOnce := req
 	atOnce.NoWait = true
@@ -174,7 +174,7 @@ func askAgain(ctx context.Context, l locker.Locker, req locker.Request, bell <-c
 	}
 }
 
-// greets says something else than what it is asked before its first request, and cannot tell who waits.
+// greets sends a handshake before its first request, and cannot count waiters.
 func greets(f *faulty) {
 	f.opaque = true
 	var once sync.Once
@@ -187,7 +187,7 @@ func greets(f *faulty) {
 	}
 }
 
-// waitsTwice stands in the queue a second time.
+// waitsTwice queues each waiter twice.
 func waitsTwice(f *faulty) {
 	f.acquire = func(ctx context.Context, req locker.Request) (locker.Lease, error) {
 		twin, cancel := context.WithCancel(ctx)
@@ -206,7 +206,7 @@ func waitsTwice(f *faulty) {
 	}
 }
 
-// fewAtOnce has four connections, and each call keeps one until it is answered.
+// fewAtOnce has four connections, and each call occupies one until it returns.
 func fewAtOnce(f *faulty) {
 	pool := make(chan struct{}, 4)
 	f.acquire = func(ctx context.Context, req locker.Request) (locker.Lease, error) {

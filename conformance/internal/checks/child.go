@@ -10,7 +10,7 @@ import (
 	"github.com/locker/locker"
 )
 
-// child is a process that Serve runs in.
+// child is a process that runs Serve.
 type child struct {
 	t       *trial
 	process *exec.Cmd
@@ -40,13 +40,14 @@ func (t *trial) child() *child {
 	return c
 }
 
-// kill ends the process without notice, and waits for its end.
+// kill kills the process and waits for it.
 func (c *child) kill() {
+	c.t.journal.disturb(0)
 	_ = c.process.Process.Kill() // it may have been killed already
 	_ = c.process.Wait()         // "signal: killed"
 }
 
-// acquire makes the process acquire a key, once, with a heartbeat.
+// acquire makes the process acquire a free key and keep renewing it.
 func (c *child) acquire(key string, ttl time.Duration) answer {
 	j := &c.t.journal
 	call := j.begin(j.newClient(), methodAcquire, key, "child")
@@ -58,20 +59,20 @@ func (c *child) acquire(key string, ttl time.Duration) answer {
 	return a
 }
 
-// do sends a command and waits for the answer.
+// do sends a command and waits for the reply.
 func (c *child) do(cmd command) answer {
 	c.send(cmd)
 	return c.answer()
 }
 
-// send sends a command, also to a process that is stopped: it obeys when it goes on.
+// send sends a command. A stopped process executes it when it resumes.
 func (c *child) send(cmd command) {
 	if err := json.NewEncoder(c.in).Encode(cmd); err != nil {
 		c.t.Fatalf(Hygiene, "child process: %v", err)
 	}
 }
 
-// answer waits for the answer to the earliest command that has none.
+// answer waits for the next reply.
 func (c *child) answer() (a answer) {
 	if err := c.answers.Decode(&a); err != nil {
 		c.t.Fatalf(Hygiene, "child process: no reply: %v", err)

@@ -4,7 +4,8 @@ package checks
 
 import "golang.org/x/sys/unix"
 
-// stop suspends the process. It returns when every thread stands still: the signal alone lets them run for a while.
+// stop pauses the process. It waits until all threads have stopped, which the signal alone does not
+// ensure.
 func (c *child) stop() {
 	c.signal(unix.SIGSTOP)
 	var status unix.WaitStatus
@@ -20,7 +21,7 @@ func (c *child) stop() {
 	}
 }
 
-// resume lets the process go on.
+// resume undoes stop.
 func (c *child) resume() { c.signal(unix.SIGCONT) }
 
 func (c *child) signal(s unix.Signal) {

@@ -11,7 +11,8 @@ import (
 	"github.com/locker/locker"
 )
 
-// cleanupChecks check that waits end when they should, and that nothing is left behind however they and the locks end.
+// cleanupChecks verify that waits end on time, and that finished waits and locks leave nothing
+// behind.
 var cleanupChecks = []check{
 	{
 		name: "wait-bound",
@@ -94,11 +95,10 @@ var cleanupChecks = []check{
 	},
 }
 
-// waitBound lets each wait be made three times: a busy machine may be late once, and once the only thing that has come from
-// the server may be the acknowledgement of a ping. Of those to which the server has said something most must know that the
-// key was held.
+// waitBound repeats each wait three times. A busy machine may be late once, and the only reply may
+// once have been a keepalive. Most waits that got a reply must match ErrHeld.
 func waitBound(t *trial) {
-	const patience, tries = 300 * time.Millisecond, 3
+	const timeout, tries = 300 * time.Millisecond, 3
 	holder, _ := t.open()
 	observer, _ := t.open()
 	waiter, net := t.open()
@@ -110,18 +110,18 @@ func waitBound(t *trial) {
 			lease := t.acquire(holder, req.Key, ttl(long))
 			before := net.Stats()
 			began := time.Now()
-			ctx, cancel := t.timeout(patience)
+			ctx, cancel := t.timeout(timeout)
 			err := acquire(ctx, req)
 			took = append(took, time.Since(began))
 			after := net.Stats()
 			cancel()
-			if took[try] < patience {
-				t.Errorf(Hygiene, "%s: a wait of %v returned after %v", what, patience, took[try])
+			if took[try] < timeout {
+				t.Errorf(Hygiene, "%s: a wait of %v returned after %v", what, timeout, took[try])
 			}
 			if !errors.Is(err, context.DeadlineExceeded) {
 				t.Errorf(t.journal.classify(req.Key), "%s: got %v, want DeadlineExceeded", what, err)
 			}
-			if after.Replies > before.Replies && after.Dials == before.Dials { // a greeting says nothing of the lock
+			if after.Replies > before.Replies && after.Dials == before.Dials { // a handshake says nothing about the key
 				answered++
 				if !errors.Is(err, locker.ErrHeld) {
 					unaware++
@@ -134,8 +134,8 @@ func waitBound(t *trial) {
 			t.release(holder, lease)
 			t.withdrawn(observer, req.Key)
 		}
-		if limit := patience + t.soon(); slices.Min(took) > limit {
-			t.Errorf(Liveness, "%s: waits of %v took %v; the limit is %v", what, patience, took, limit)
+		if limit := timeout + t.soon(); slices.Min(took) > limit {
+			t.Errorf(Liveness, "%s: waits of %v took %v; the limit is %v", what, timeout, took, limit)
 		}
 		if unaware > answered/2 {
 			t.Errorf(Liveness, "%s: %d of %d timeouts do not match ErrHeld, although the server had replied",
@@ -153,7 +153,7 @@ func waitBound(t *trial) {
 		return err
 	})
 	bounded("Client.Acquire, WithWait", net, func(_ context.Context, req locker.Request) error {
-		_, err := client.Acquire(t.ctx, req.Key, locker.WithWait(patience))
+		_, err := client.Acquire(t.ctx, req.Key, locker.WithWait(timeout))
 		return err
 	})
 }
@@ -180,8 +180,8 @@ func (t *trial) raceTimeouts(each int, longest time.Duration) (grants, timeouts 
 	t.parallel(clients, func(i int) {
 		client, _ := t.client(locker.WithTTL(long))
 		for n := range each {
-			patience := 100*time.Microsecond + time.Duration(n)*longest/time.Duration(each)
-			ctx, cancel := t.timeout(patience)
+			timeout := 100*time.Microsecond + time.Duration(n)*longest/time.Duration(each)
+			ctx, cancel := t.timeout(timeout)
 			lock, err := client.Acquire(ctx, t.key(fmt.Sprint((i+n)%hot)))
 			cancel()
 			switch {
@@ -193,10 +193,10 @@ func (t *trial) raceTimeouts(each int, longest time.Duration) (grants, timeouts 
 				}
 			case !errors.Is(err, context.DeadlineExceeded):
 				t.Errorf(Liveness, "Acquire with a timeout of %v returned %v, want DeadlineExceeded or a lock",
-					patience, err)
+					timeout, err)
 			}
 		}
-		if err := client.Close(); err != nil { // waits for its clean-ups
+		if err := client.Close(); err != nil { // waits for its withdrawals
 			t.Errorf(Liveness, "close: %v", err)
 		}
 	})
@@ -212,7 +212,7 @@ func cancelWaiting(t *trial) {
 	})
 }
 
-// cancelSecond cancels the second of three waiters, and returns how long that takes.
+// cancelSecond cancels the second of three waiters, and returns how long it took to return.
 func (t *trial) cancelSecond(key string) (took time.Duration) {
 	type outcome struct {
 		waiter int
@@ -292,7 +292,7 @@ func canceledBefore(t *trial) {
 			if err := call(ctx); !errors.Is(err, ctx.Err()) {
 				t.Errorf(Hygiene, "%s with a finished context returned %v, want %v", name, err, ctx.Err())
 			}
-			// What an idle Locker sends of its own accord may come between, but not every time.
+			// A keepalive may coincide with one call, but not with all of them.
 			const tries = 3
 			sent := 0
 			for range tries {
@@ -410,7 +410,7 @@ func closing(t *trial) {
 	if caps := l.Capabilities(); caps != t.caps {
 		t.Errorf(Hygiene, "Capabilities changed on Close: got %+v, want %+v", caps, t.caps)
 	}
-	// The wait that was ended has been granted nothing, and is a dead waiter at worst.
+	// The closed wait must not get the key. At worst it is a dead waiter.
 	t.release(holder, busy)
 	next, _ := t.freeWithin(observer, busy.Key, time.Now(), max(t.caps.Fallback+t.slack, t.freed()))
 	t.release(observer, next)
@@ -422,7 +422,7 @@ func closing(t *trial) {
 	}
 	busy = t.acquire(holder, t.key("wanted by a client"), ttl(long))
 	before = t.beforeWait(observer, busy.Key, client.Locker(), net)
-	for _, key := range []string{busy.Key, lock.Key()} { // the second waits in the process
+	for _, key := range []string{busy.Key, lock.Key()} { // the second waits inside the Client
 		t.spawn(func() { _, err := client.Acquire(t.ctx, key); wait <- err })
 	}
 	t.waiting(observer, busy.Key, 1, before)
@@ -441,10 +441,10 @@ func closing(t *trial) {
 	t.closeWhileListing()
 }
 
-// closesWithin is how long Close may take when the server does not answer: a backend may have time-outs of its own.
+// closesWithin is how long Close may take if the server does not reply.
 const closesWithin = 5 * time.Second
 
-// closeOnDeadLink closes a Locker while requests of its hang on a link that is cut.
+// closeOnDeadLink closes a Locker whose requests hang in a partition.
 func (t *trial) closeOnDeadLink(holder locker.Locker) {
 	l, net := t.open()
 	lease := t.acquire(l, t.key("extended during a partition"), ttl(long))
@@ -454,7 +454,7 @@ func (t *trial) closeOnDeadLink(holder locker.Locker) {
 	extended, acquired, closed := make(chan error, 1), make(chan error, 1), make(chan error, 1)
 	t.spawn(func() { _, err := l.Extend(t.ctx, lease); extended <- err })
 	t.spawn(func() { _, err := l.Acquire(t.ctx, t.request(busy.Key)); acquired <- err })
-	t.eventually(t.soon(), "a request is sent", func() bool { return net.Stats().Requests > before.requests })
+	poll(t.soon(), func() bool { return net.Stats().Requests > before.requests }) // or the calls hang in a dial
 
 	t.spawn(func() { closed <- l.Close() })
 	_ = receive(t, closed, closesWithin+t.slack, "Close returns while requests hang in a partition")
@@ -469,7 +469,7 @@ func (t *trial) closeOnDeadLink(holder locker.Locker) {
 	t.release(holder, busy)
 }
 
-// closeWhileListing closes a Locker while the program goes through its locks.
+// closeWhileListing closes a Locker in the middle of a List.
 func (t *trial) closeWhileListing() {
 	l, _ := t.open()
 	lister, ok := locker.As[locker.Lister](l)

@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/locker/locker"
@@ -19,6 +20,11 @@ func (s *suite) run(ctx context.Context, r check) Result {
 	for try := 1; ; try++ {
 		stop := s.watchMachine()
 		result := s.once(ctx, r)
+		if r.advisory && !s.StrictLoad && result.Outcome == Failed && !result.Class.Safety() {
+			warning, _, _ := strings.Cut(result.firstMessage, "\n")
+			result.Outcome, result.Class, result.timing = Passed, 0, false
+			result.Warning = strings.TrimSuffix(warning, ":")
+		}
 		excuse := s.excuse(result, stop())
 		result.Seen, result.Retries = before+result.Seen+excuse, try-1
 		if excuse == "" || try == maxTries || ctx.Err() != nil {
@@ -81,8 +87,8 @@ func (s *suite) watchMachine() (stop func() disturbance) {
 
 var started = time.Now()
 
-// wallAhead is how much more time the wall clock has counted than the monotonic one since the program started. Both are read one after
-// the other, and a busy machine may let time pass in between: the middle of several looks counts.
+// wallAhead returns how far the wall clock has run ahead of the monotonic clock since the program
+// started. The two are not read atomically, so it takes the median of several readings.
 func wallAhead() time.Duration {
 	var looks [5]time.Duration
 	for i := range looks {
@@ -93,8 +99,9 @@ func wallAhead() time.Duration {
 	return looks[len(looks)/2]
 }
 
-// early tells how long before the end of its TTL the key of a lease that nobody extends was free. The TTL is over when the wall
-// clock says so, too, which may be the server's and is corrected at times. Half a thousandth is left to the clocks of other machines.
+// early returns how much of a lease's TTL was left at the time free. It takes the lesser result of
+// the monotonic and the wall clock, because the server may use either. It allows 0.05% for clock
+// drift.
 func early(lease locker.Lease, free time.Time) time.Duration {
 	end := lease.Start.Add(lease.TTL - lease.TTL/2000)
 	return min(end.Sub(free), end.Round(0).Sub(free.Round(0)))

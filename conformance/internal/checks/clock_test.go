@@ -10,8 +10,8 @@ func TestACheckThatFailsWhileTheClockIsSetSaysNothing(t *testing.T) {
 	t.Parallel()
 	for _, c := range []struct {
 		name      string
-		set       int // in how many runs the clock is set
-		fails     int // in how many the check fails
+		set       int // runs during which the clock is set
+		fails     int // runs that fail
 		runs      int
 		outcome   Outcome
 		mentioned string

@@ -14,51 +14,51 @@ var clusterChecks = []check{
 		name: "member-down",
 		clause: "While one follower is down, locks stay exclusive and can be acquired, renewed and " +
 			"released.",
-		needs: needCluster,
-		hurts: true,
-		run:   memberDown,
+		needs:      needCluster,
+		disruptive: true,
+		run:        memberDown,
 	},
 	{
-		name:   "member-paused",
-		clause: "While one follower hangs, no lock is lost and calls are delayed only briefly.",
-		needs:  needCluster,
-		hurts:  true,
-		run:    memberPaused,
+		name:       "member-paused",
+		clause:     "While one follower hangs, no lock is lost and calls are delayed only briefly.",
+		needs:      needCluster,
+		disruptive: true,
+		run:        memberPaused,
 	},
 	{
-		name:   "leader-moved",
-		clause: "After a graceful leadership transfer, locks stay held and tokens keep increasing.",
-		needs:  needCluster | needLeader | needMoveLeader,
-		hurts:  true,
-		run:    leaderMoved,
+		name:       "leader-moved",
+		clause:     "After a graceful leadership transfer, locks stay held and tokens keep increasing.",
+		needs:      needCluster | needLeader | needMoveLeader,
+		disruptive: true,
+		run:        leaderMoved,
 	},
 	{
 		name: "leader-crash",
 		clause: "If the leader is killed, a lock whose lease outlasts the election stays held. An " +
 			"unrenewed lock is reported lost, then freed within two TTLs plus the election.",
-		needs: needCluster | needLeader,
-		hurts: true,
-		run:   leaderCrash,
+		needs:      needCluster | needLeader,
+		disruptive: true,
+		run:        leaderCrash,
 	},
 	{
 		name: "leader-paused",
 		clause: "If a paused leader resumes after being replaced, a lock is reported lost before " +
 			"another client can acquire it, or by the next renewal with EarlyFreeFailover.",
-		needs: needCluster | needLeader,
-		hurts: true,
-		run:   leaderPaused,
+		needs:      needCluster | needLeader,
+		disruptive: true,
+		run:        leaderPaused,
 	},
 	{
 		name: "majority-down",
 		clause: "Without a majority, nothing is granted or extended, and locks are reported lost by " +
 			"their deadline.",
-		needs: needCluster | needMajority,
-		hurts: true,
-		run:   majorityDown,
+		needs:      needCluster | needMajority,
+		disruptive: true,
+		run:        majorityDown,
 	},
 }
 
-// members are the servers of a cluster as a check leaves them: in the end it puts all right again.
+// members controls the servers of a cluster, and restores them at the end of the check.
 type members struct {
 	t            *trial
 	down, paused map[int]bool
@@ -84,7 +84,7 @@ func (t *trial) members() *members {
 }
 
 func (m *members) kill(i int) {
-	m.t.outside("Kill of a member", m.t.Cluster.Members[i].Kill)
+	m.t.disrupt(serverRestart, "Kill of a member", m.t.Cluster.Members[i].Kill)
 	m.down[i] = true
 }
 
@@ -94,7 +94,7 @@ func (m *members) start(i int) {
 }
 
 func (m *members) pause(i int) {
-	m.t.outside("Pause of a member", m.t.Cluster.Members[i].Pause)
+	m.t.disrupt(serverStall, "Pause of a member", m.t.Cluster.Members[i].Pause)
 	m.paused[i] = true
 }
 
@@ -103,7 +103,7 @@ func (m *members) resume(i int) {
 	delete(m.paused, i)
 }
 
-// leader is the member that leads.
+// leader returns the index of the leader.
 func (m *members) leader() (leader int) {
 	m.t.outside("Leader", func(ctx context.Context) (err error) {
 		leader, err = m.t.Cluster.Leader(ctx)
@@ -112,7 +112,7 @@ func (m *members) leader() (leader int) {
 	return leader
 }
 
-// others are the members that do not lead: all of them where none leads.
+// others returns the followers. In a leaderless cluster, those are all members.
 func (m *members) others() (followers []int) {
 	leader := -1
 	if m.t.Cluster.Leader != nil {
@@ -126,7 +126,8 @@ func (m *members) others() (followers []int) {
 	return followers
 }
 
-// minor are members that the others can do without, each by itself. Where none leads all are alike: two stand for them.
+// minor returns the members to disrupt, one at a time. In a leaderless cluster all are alike, so
+// two are enough.
 func (m *members) minor() []int {
 	others := m.others()
 	if m.t.Cluster.Leader == nil {
@@ -135,11 +136,11 @@ func (m *members) minor() []int {
 	return others
 }
 
-// freedByNext is the time by which an abandoned key must be free when another leader took over: a new leader may give
-// every lease its whole TTL again.
+// freedByNext is freed across a failover. A new leader may restart the timer of every lease.
 func (t *trial) freedByNext() time.Duration { return t.freed() + t.TTL + t.Cluster.Election }
 
-// staysInService watches a lock for two TTLs, while other locks are taken and given up. Calls may be slow, but not fail.
+// staysInService verifies for two TTLs that a lock stays held and that other calls succeed, even if
+// slowly.
 func (t *trial) staysInService(lock *watched, spy *spy, client *locker.Client, observer locker.Locker) {
 	token, renewals := lock.Token(), spy.renewals.Load()
 	for end := time.Now().Add(2 * t.TTL); time.Now().Before(end); t.pass(t.TTL / 10) {
@@ -206,7 +207,7 @@ func leaderMoved(t *trial) {
 	other := t.key("tokens")
 	for range 3 {
 		before := m.leader()
-		t.outside("MoveLeader", t.Cluster.MoveLeader)
+		t.disrupt(serverStall, "MoveLeader", t.Cluster.MoveLeader)
 		if after := m.leader(); after == before {
 			t.Fatalf(Hygiene, "member %d is still the leader after Cluster.MoveLeader", after)
 		}
@@ -235,11 +236,15 @@ func leaderCrash(t *trial) {
 	net.Cut()
 
 	leader := m.leader()
+	if t.caps.EarlyFree&locker.EarlyFreeFailover == 0 { // the newest grant is the likeliest to be lost
+		newest, _ := t.open()
+		defer t.survived(observer, newest, t.acquire(newest, t.key("newest"), ttl(max(long, time.Minute))))
+	}
 	killed := time.Now()
 	m.kill(leader)
 	renewals := spy.renewals.Load()
 	next, granted := t.takeOverAnyway(observer, abandoned, killed.Add(t.freedByNext()))
-	t.knew(abandoned, granted)
+	t.reportedLost(abandoned, granted)
 	if next.Token <= abandoned.Token() {
 		t.Errorf(Fencing, "token %d is not greater than token %d after the leader was killed",
 			next.Token, abandoned.Token())
@@ -264,17 +269,17 @@ func leaderPaused(t *trial) {
 	}
 	if t.caps.EarlyFree&locker.EarlyFreeFailover == 0 {
 		// The other locks may expire before the check can see that the cluster has dropped them.
-		defer t.survived(observer, t.acquire(observer, t.key("long"), ttl(long)))
+		defer t.survived(observer, observer, t.acquire(observer, t.key("long"), ttl(long)))
 	}
 	leader := m.leader()
 	m.pause(leader)
-	t.pass(t.Cluster.Election + t.TTL/2) // another one leads by now, and trust is short
+	t.pass(t.Cluster.Election + t.TTL/2) // a new leader is elected, and the leases have little time left
 	m.resume(leader)
 	if t.caps.EarlyFree&locker.EarlyFreeFailover != 0 {
 		t.evictedByFailover(observer, locks)
 		return
 	}
-	// What was under way when the old leader stopped has been answered by now, if at all. From here on nobody renews.
+	// Let the renewals that were in flight return, and then block all further ones.
 	t.pass(t.TTL / 10)
 	for _, net := range nets {
 		net.Cut()
@@ -282,21 +287,21 @@ func leaderPaused(t *trial) {
 	cut := time.Now()
 	t.parallel(len(locks), func(i int) {
 		_, granted := t.takeOverAnyway(observer, locks[i], cut.Add(t.freedByNext()))
-		t.knew(locks[i], granted)
+		t.reportedLost(locks[i], granted)
 	})
 }
 
 // survived verifies that a lease is still held after a failover, and releases it.
-func (t *trial) survived(l locker.Locker, lease locker.Lease) {
+func (t *trial) survived(observer, holder locker.Locker, lease locker.Lease) {
 	if t.failed() || early(lease, time.Now()) < t.TTL {
 		return
 	}
-	t.mustBeHeld(l, lease.Key)
-	t.release(l, lease)
+	t.mustBeHeld(observer, lease.Key)
+	_ = t.answered(func() error { return holder.Release(t.ctx, lease) })
 }
 
-// evictedByFailover fails the check if a lock was given to another, and its holder, whose link is alive, is not told by its next
-// heartbeat.
+// evictedByFailover verifies that a connected holder whose key was granted to another client
+// notices by its next renewal.
 func (t *trial) evictedByFailover(observer locker.Locker, locks []*watched) {
 	evicted := make([]bool, len(locks))
 	t.parallel(len(locks), func(i int) {
@@ -354,7 +359,8 @@ func majorityDown(t *trial) {
 		t.Errorf(Exclusion, "a minority granted a free key with token %d", lease.Token)
 	}
 
-	// Members may serve only together. The check waits for those who are not needed any more, too: its end would end their start.
+	// A member's Start may block until a majority is up, so start them together. Wait for all of
+	// them, because the end of the check would cancel the rest.
 	var started sync.WaitGroup
 	for _, i := range most[1:] {
 		started.Go(func() { t.outside("Start of a member", t.Cluster.Members[i].Start) })
@@ -363,14 +369,13 @@ func majorityDown(t *trial) {
 	defer started.Wait()
 	m.start(most[0])
 	next, granted := t.takeOverAnyway(observer, lock, time.Now().Add(t.freedByNext()))
-	t.knew(lock, granted)
+	t.reportedLost(lock, granted)
 	if next.Token <= lock.Token() {
 		t.Errorf(Fencing, "token %d is not greater than the lost token %d", next.Token, lock.Token())
 	}
 }
 
-// takeOverAnyway asks for the key of a lock until the observer is granted it, although calls fail meanwhile. It fails the
-// check if there is no grant by then.
+// takeOverAnyway is takeOver during a failover, when calls may fail.
 func (t *trial) takeOverAnyway(observer locker.Locker, lock *watched, then time.Time) (lease locker.Lease, granted time.Time) {
 	for {
 		asked := time.Now()
@@ -388,7 +393,7 @@ func (t *trial) takeOverAnyway(observer locker.Locker, lock *watched, then time.
 		}
 		if !errors.Is(err, locker.ErrHeld) {
 			ctx, cancel := t.timeout(t.TTL)
-			_ = observer.Release(ctx, locker.Lease{Key: req.Key, ID: req.ID}) // what fails now ends with its TTL
+			_ = observer.Release(ctx, locker.Lease{Key: req.Key, ID: req.ID}) // if this fails, the request expires
 			cancel()
 		}
 		t.pass(t.TTL / 200)

@@ -12,15 +12,15 @@ var isolatedChecks = []check{
 		name: "leader-isolated",
 		clause: "A leader partitioned from its followers does not extend a lock that the new leader " +
 			"can grant. A lock whose lease outlasts the election stays held.",
-		needs: needCluster | needLeader | needIsolate,
-		hurts: true,
-		run:   leaderIsolated,
+		needs:      needCluster | needLeader | needIsolate,
+		disruptive: true,
+		run:        leaderIsolated,
 	},
 }
 
-// isolate cuts a member off from the others, until rejoin or the end of the check.
+// isolate partitions a member from the others, until rejoin is called or the check ends.
 func (t *trial) isolate(member int) (rejoin func()) {
-	t.outside("Isolate of a member", func(ctx context.Context) error { return t.Cluster.Isolate(ctx, member) })
+	t.disrupt(serverStall, "Isolate of a member", func(ctx context.Context) error { return t.Cluster.Isolate(ctx, member) })
 	isolated := true
 	t.cleanup(func() {
 		if isolated {
@@ -53,9 +53,9 @@ func leaderIsolated(t *trial) {
 	leader := m.leader()
 	rejoin := t.isolate(leader)
 	isolated := time.Now()
-	alone := t.Cluster.Election + t.TTL/2 // then another one leads, and trust is short
+	alone := t.Cluster.Election + t.TTL/2 // until a new leader is elected and the leases have little time left
 	var renewals int64
-	// Others ask for the locks from the first moment, while their holders may still reach the old leader and soon nobody.
+	// The observer polls from the start, while the holders may still reach the old leader.
 	t.parallel(len(locks)+1, func(i int) {
 		if i == len(locks) {
 			t.pass(alone)
@@ -66,7 +66,7 @@ func leaderIsolated(t *trial) {
 			return
 		}
 		next, granted := t.takeOverAnyway(observer, locks[i], isolated.Add(alone+t.freedByNext()))
-		t.knew(locks[i], granted)
+		t.reportedLost(locks[i], granted)
 		if next.Token <= locks[i].Token() {
 			t.Errorf(Fencing, "token %d is not greater than token %d after the leader was isolated",
 				next.Token, locks[i].Token())

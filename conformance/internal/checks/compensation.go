@@ -21,17 +21,17 @@ var (
 	errUndo = errors.New("the compensation failed")
 )
 
-// deed is one use of Do, and what must come of it.
-type deed struct {
+// doCase is one call of Do and its expected result.
+type doCase struct {
 	name      string
 	work      func(ctx context.Context, t *trial) error
 	undo      error   // what the compensation returns
 	lost      bool    // the compensation must run
 	matches   []error // what Do's error must match
-	cancelled bool    // Do's ctx ends while the work runs
+	cancelled bool    // Do's context is canceled during the work
 }
 
-var deeds = []deed{
+var doCases = []doCase{
 	{name: "good", work: func(context.Context, *trial) error { return nil }},
 	{name: "failed", work: func(context.Context, *trial) error { return errWork }, matches: []error{errWork}},
 	{name: "cancelled", cancelled: true, work: untilEnd, matches: []error{context.Canceled}},
@@ -53,26 +53,26 @@ var deeds = []deed{
 	}},
 }
 
-// untilEnd is work that goes on until its ctx ends.
+// untilEnd is work that runs until its context is done.
 func untilEnd(ctx context.Context, _ *trial) error {
 	<-ctx.Done()
 	return ctx.Err()
 }
 
 func compensation(t *trial) {
-	client, _ := t.client(locker.WithoutHeartbeat()) // so that every lock of work that is long enough is lost
+	client, _ := t.client(locker.WithoutHeartbeat()) // so that long work loses its lock
 	observer, _ := t.open()
-	t.parallel(len(deeds)+1, func(i int) {
-		if i < len(deeds) {
-			t.compensates(client, deeds[i])
+	t.parallel(len(doCases)+1, func(i int) {
+		if i < len(doCases) {
+			t.compensates(client, doCases[i])
 		} else {
 			t.panics(client, observer)
 		}
 	})
 }
 
-// compensates does d and looks at what comes of it.
-func (t *trial) compensates(client *locker.Client, d deed) {
+// compensates runs d and verifies the result.
+func (t *trial) compensates(client *locker.Client, d doCase) {
 	ctx, cancel := context.WithCancel(t.ctx)
 	defer cancel()
 	var working atomic.Bool
@@ -124,7 +124,7 @@ func (t *trial) compensates(client *locker.Client, d deed) {
 	}
 }
 
-// panics checks that a panic in the work frees the lock and goes on.
+// panics verifies that a panic in the work releases the lock and propagates.
 func (t *trial) panics(client *locker.Client, observer locker.Locker) {
 	const scream = "out of ink"
 	key := t.key("panic")

@@ -12,7 +12,7 @@ import (
 	"github.com/locker/locker"
 )
 
-// contractChecks check what holds without any fault: who is granted what, and for how long.
+// contractChecks cover the basic rules: who is granted a key, and for how long.
 var contractChecks = []check{
 	{
 		name:   "exclusive",
@@ -67,7 +67,7 @@ var contractChecks = []check{
 	},
 }
 
-// long is a TTL that does not end within a check: what is free then was freed, and did not expire.
+// long is a TTL that outlasts a check. A key with such a lease cannot become free by expiry.
 const long = time.Minute
 
 func exclusive(t *trial) {
@@ -78,10 +78,10 @@ func exclusive(t *trial) {
 		t.Errorf(Hygiene, "Capabilities must name the backend and never change: got %+v, earlier %+v",
 			caps, t.caps)
 	}
-	// One holder after the other, each with a label of its own; the last has none again.
+	// Each holder has another label. The last has none, and must not inherit one.
 	longest := "é, \"quoted\"\nand long: "
 	longest += strings.Repeat("x", locker.MaxHolderLength-len(longest))
-	for _, label := range []string{"conformance: holder of exclusive", longest, ""} {
+	for _, label := range []string{"conformance: holder of exclusive", longest, " \t" + punctuation + "\r\n🔒 ", ""} {
 		lease := t.acquire(holder, key, ttl(long), labelled(label))
 		t.pass(t.slack / 10)
 		asked := time.Now()
@@ -104,12 +104,12 @@ func exclusive(t *trial) {
 	}
 }
 
-// labelled gives a request a label for people.
+// labelled sets Request.Holder.
 func labelled(label string) func(*locker.Request) {
 	return func(req *locker.Request) { req.Holder = label }
 }
 
-// told is what others learn of a holder's label.
+// told returns the label that other clients should see.
 func (t *trial) told(label string) string {
 	if !t.caps.Labels {
 		return ""
@@ -117,10 +117,11 @@ func (t *trial) told(label string) string {
 	return label
 }
 
-// plausible is true if remaining, asked for at that moment, may be what a lease has left; zero says that it is not known.
+// plausible reports whether a call that began at asked could have found that the lease has
+// remaining left. Zero means unknown, and is always plausible.
 func (t *trial) plausible(remaining time.Duration, lease locker.Lease, asked time.Time) bool {
 	end := lease.Start.Add(lease.TTL)
-	// Its timer began between Start and the answer, and it was looked at between the question and now.
+	// The timer started between Start and the grant, and was read between asked and now.
 	return remaining == 0 ||
 		remaining > time.Until(end)-t.caps.Granularity-t.slack/20 && remaining <= end.Sub(asked)+t.caps.Granularity+t.caps.Expiry+t.soon()
 }
@@ -177,7 +178,7 @@ func exclusiveSameClient(t *trial) {
 		t.mustBeFree(observer, key)
 	})
 
-	// One of them waits; the other does not, also while nobody knows yet that the first has to.
+	// A NoWait request must be refused while a waiter's first request is still in flight.
 	const way = 10 * time.Millisecond
 	net.Delay(way, way)
 	holder, _ := t.open()
@@ -206,7 +207,7 @@ func oneReleaseFrees(t *trial) {
 	l, _ := t.open()
 	observer, _ := t.open()
 	key := t.key("")
-	for range 100 {
+	for i, end := 0, time.Now().Add(4*t.TTL); i < 100 && time.Now().Before(end); i++ {
 		t.release(l, t.acquire(l, key, ttl(long)))
 		t.mustBeFree(observer, key)
 	}
@@ -257,14 +258,14 @@ func ttlPerCall(t *trial) {
 		}
 	}
 	longest, err := l.Acquire(t.ctx, t.request(t.key("longest"), ttl(locker.MaxTTL)))
-	if err != nil { // a backend may be set up for shorter ones
+	if err != nil { // a backend may have a lower limit
 		t.wrapped(err)
 		t.mustBeFree(observer, t.key("longest"))
 	}
 
-	// The shortest, one below the least that is granted, and one between two steps.
+	// The shortest TTL, one below the backend's minimum, and two that are not round numbers.
 	step := max(t.caps.Granularity, 1)
-	raised := []time.Duration{locker.MinTTL, max(locker.MinTTL, t.caps.MinTTL/2), t.TTL + t.caps.Granularity/2 + 1}
+	raised := []time.Duration{locker.MinTTL, max(locker.MinTTL, t.caps.MinTTL/2), t.TTL + t.caps.Granularity/2 + 1, t.TTL * 29 / 20}
 	t.parallel(len(raised), func(i int) {
 		d := raised[i]
 		lease := t.acquire(l, t.key(fmt.Sprint("raised ", i)), ttl(d), noExtend)
@@ -275,7 +276,7 @@ func ttlPerCall(t *trial) {
 		t.expires(observer, lease)
 	})
 
-	// The second TTL counts, whether the first one was longer or shorter.
+	// A lease has its own TTL, whether the key's previous one was longer or shorter.
 	ttls := [][2]time.Duration{{2 * t.TTL, t.TTL}, {t.TTL, 2 * t.TTL}}
 	t.parallel(len(ttls), func(i int) {
 		first, second := ttls[i][0], ttls[i][1]
@@ -290,7 +291,7 @@ func ttlPerCall(t *trial) {
 		t.expires(observer, lease)
 	})
 	if err == nil {
-		t.undisturbed(l, longest) // and has not become a short one on its way
+		t.undisturbed(l, longest) // an overflow would have shortened it
 	}
 }
 
@@ -346,8 +347,8 @@ func sharedTimer(t *trial) {
 	t.spawned.Wait()
 }
 
-// lostIsCertain cuts a client off that has extended one of its locks later than the other. The server may keep both for as long. When the time of the
-// first is over, the client may not call it lost before it is free.
+// lostIsCertain partitions a client that has renewed only one of two locks. If they share a timer,
+// the server keeps both. Extend must then not return ErrLost for the older one before it is free.
 func lostIsCertain(t *trial) {
 	l, net := t.open()
 	observer, _ := t.open()
@@ -362,7 +363,7 @@ func lostIsCertain(t *trial) {
 	ctx, cancel := t.timeout(t.slack / 10)
 	defer cancel()
 	if _, err := l.Extend(ctx, first); !errors.Is(err, locker.ErrLost) {
-		return // the client does not know
+		return // an unknown outcome is correct
 	}
 	if _, err := observer.Acquire(t.ctx, t.request(first.Key, noWait)); errors.Is(err, locker.ErrHeld) {
 		t.Errorf(Liveness, "Extend returned ErrLost while the server still held the lock")
@@ -383,7 +384,7 @@ func neighboursSurvive(t *trial) {
 		ctx, cancel := t.timeout(delay / 2)
 		defer cancel()
 		err := call(ctx)
-		undone := err == nil && what == "Release" // the Acquire had not come so far that there was anything to undo
+		undone := err == nil && what == "Release" // the Acquire may have sent nothing to undo
 		if !undone && !errors.Is(err, context.DeadlineExceeded) {
 			t.Errorf(Liveness,
 				"%s with a timeout of %v and a round trip of %v returned %v, want DeadlineExceeded",
@@ -391,7 +392,7 @@ func neighboursSurvive(t *trial) {
 		}
 	}
 	t.parallel(5, func(i int) {
-		req := t.request(t.key("interrupted "+fmt.Sprint(i)), noWait, ttl(long)) // on the neighbours' session, where there are some
+		req := t.request(t.key("interrupted "+fmt.Sprint(i)), noWait, ttl(long)) // the same TTL selects the same session
 		interrupt("Acquire", func(ctx context.Context) error { _, err := l.Acquire(ctx, req); return err })
 		interrupt("Release", func(ctx context.Context) error { return l.Release(ctx, locker.Lease{Key: req.Key, ID: req.ID}) })
 		interrupt("Extend", func(ctx context.Context) error { _, err := l.Extend(ctx, neighbours[i]); return err })

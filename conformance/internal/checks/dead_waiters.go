@@ -31,16 +31,16 @@ var deadWaiterChecks = []check{
 	},
 }
 
-// inLine is a request that waits at the server, on a link of its own.
+// inLine is a waiting request on its own Network.
 type inLine struct {
 	locker.Locker
 	net     *Network
 	req     locker.Request
-	granted chan locker.Lease // has room for the one answer
-	failed  chan error        // the same
+	granted chan locker.Lease // buffered
+	failed  chan error        // buffered
 }
 
-// lineUp makes a Locker wait for key, as the n-th at the server.
+// lineUp makes a new Locker the n-th waiter for key.
 func (t *trial) lineUp(n int, observer locker.Locker, key string, change ...func(*locker.Request)) *inLine {
 	l, net := t.open()
 	w := &inLine{Locker: l, net: net, req: t.request(key, change...), granted: make(chan locker.Lease, 1), failed: make(chan error, 1)}
@@ -62,6 +62,7 @@ func waiterLosesSession(t *trial) {
 	key := t.key("")
 	held := t.acquire(a, key, ttl(10*t.TTL))
 	b := t.lineUp(1, observer, key)
+	t.journal.disturb(0) // EndWait may end a session.
 	t.outside("EndWait", func(ctx context.Context) error { return t.EndWait(ctx, b.req) })
 	t.release(a, held)
 
@@ -71,7 +72,7 @@ func waiterLosesSession(t *trial) {
 	case err := <-b.failed:
 		t.Logf("the waiter that lost its session returned: %v", err)
 	case lease := <-b.granted:
-		// It must have queued again then, and hold the lock like anybody else.
+		// The waiter has queued again, so its lease must be a real one.
 		t.mustBeHeld(observer, key)
 		t.mustBeHeld(a, key)
 		t.release(b, lease)
@@ -86,8 +87,8 @@ func deadWaiter(t *trial) {
 		observer, _ := t.open()
 		key := t.key(strconv.Itoa(i))
 		held := t.acquire(a, key, ttl(10*t.TTL))
-		dead := t.lineUp(1, observer, key, modest(i))
-		alive := t.lineUp(2, observer, key, modest(i))
+		dead := t.lineUp(1, observer, key, withFirstTTL(i))
+		alive := t.lineUp(2, observer, key, withFirstTTL(i))
 		dead.net.Cut()
 		t.release(a, held)
 		receive(t, alive.granted, max(t.caps.Fallback+t.slack, t.freed()), "the grant of a waiter behind a dead one")
@@ -98,7 +99,7 @@ func deadWaiters(t *trial) {
 	const many = 5
 	delay := t.caps.Fallback
 	together := delay
-	if delay == 0 { // no promise but the TTL
+	if delay == 0 { // the only bound is the TTL
 		delay = t.freed()
 		together = many * delay
 	}
@@ -109,7 +110,7 @@ func deadWaiters(t *trial) {
 		held := t.acquire(a, key, ttl(20*t.TTL))
 		dead := make([]*inLine, many)
 		for n := range dead {
-			dead[n] = t.lineUp(n+1, observer, key, modest(n+1))
+			dead[n] = t.lineUp(n+1, observer, key, withFirstTTL(n+1))
 		}
 		alive := t.lineUp(many+1, observer, key)
 		within := together

@@ -38,24 +38,24 @@ var exclusionChecks = []check{
 }
 
 const (
-	believers  = 8   // clients that contend
-	operations = 300 // of each
+	contenders = 8   // contending clients
+	operations = 300 // by each client
 )
 
-// belief is the time during which one client may have relied on one grant.
+// belief is the interval during which a client could rely on a lease.
 type belief struct {
 	client   int
 	token    uint64
 	from, to time.Time
 }
 
-// resource is what the lock of one key protects: a counter that loses updates when two use it at once. It is atomic
-// only for the race detector, which does not know of locks on other machines.
+// resource is a counter under a lock. It loses updates if two clients use it at once. It is atomic
+// only because the race detector cannot see a distributed lock.
 type resource struct {
 	key     string
 	counter atomic.Int64
-	wrote   atomic.Int64 // updates that were surely made under the lock
-	unsure  atomic.Bool  // an update was held up beyond the deadline, between looking and writing
+	wrote   atomic.Int64 // updates that were certainly made under the lock
+	unsure  atomic.Bool  // the deadline passed during an update
 
 	mu      sync.Mutex
 	beliefs []belief
@@ -69,8 +69,8 @@ func (t *trial) resources(n int) []*resource {
 	return all
 }
 
-// use updates the resource under a lock that was just acquired, and notes the belief. It lasts until hold is over
-// or ctx or the lock ends.
+// use updates the resource under a new lock and records the belief. It takes hold, unless ctx or
+// the lock ends first.
 func (r *resource) use(ctx context.Context, client int, lock *locker.Lock, hold time.Duration) {
 	b := belief{client: client, token: lock.Token(), from: time.Now()}
 	count := r.counter.Load()
@@ -98,7 +98,8 @@ func (r *resource) use(ctx context.Context, client int, lock *locker.Lock, hold 
 	r.beliefs = append(r.beliefs, b)
 }
 
-// check fails the check if two believed at once, if their tokens did not rise, or if an update was lost.
+// check verifies that beliefs did not overlap, that their tokens increased, and that no update was
+// lost.
 func (r *resource) check(t *trial) {
 	// A client that stalled past its deadline never used the lock, and its start time is meaningless.
 	r.beliefs = slices.DeleteFunc(r.beliefs, func(b belief) bool { return !b.to.After(b.from) })
@@ -123,8 +124,8 @@ func (r *resource) check(t *trial) {
 
 func beliefWindows(t *trial) {
 	resources := t.resources(3)
-	end := time.Now().Add(t.watchdog() / 4) // A slow server gets fewer operations.
-	for i := range believers {
+	end := time.Now().Add(max(4*t.TTL, 5*time.Second)) // A slow server gets fewer operations.
+	for i := range contenders {
 		client, _ := t.client()
 		t.spawn(func() {
 			for n := 0; n < operations && (n == 0 || time.Now().Before(end)); n++ {
@@ -134,8 +135,8 @@ func beliefWindows(t *trial) {
 					t.Fatalf(Liveness, "client %d: Acquire on a healthy network: %v", i, err)
 				}
 				r.use(t.ctx, i, lock, rand.N(5*time.Millisecond))
-				// A machine that stands still for a TTL loses locks on a good link too; what counts is who believed
-				// what.
+				// A stall of the machine can lose a lock on a healthy network. Only the beliefs
+				// matter.
 				if err := lock.Release(t.ctx); err != nil && !errors.Is(err, locker.ErrLost) {
 					t.Fatalf(Liveness, "client %d: Release on a healthy network: %v", i, err)
 				}
@@ -148,14 +149,15 @@ func beliefWindows(t *trial) {
 	}
 }
 
-// beliefWindowsUnderFaults lets the clients work until they are through or 5 T are over, and heals their links then.
+// beliefWindowsUnderFaults injects faults until the clients finish or five TTLs have passed. Every
+// client must then be able to acquire every key.
 func beliefWindowsUnderFaults(t *trial) {
-	resources := t.resources(3) // few, so that somebody nearly always waits
+	resources := t.resources(3) // few, so that there is nearly always a waiter
 	faulty, heal := context.WithTimeout(t.ctx, 5*t.TTL)
 	defer heal()
 	var work, chaos sync.WaitGroup
 	var used, lost atomic.Int64
-	clients := make([]*locker.Client, believers)
+	clients := make([]*locker.Client, contenders)
 	for i := range clients {
 		client, net := t.client(locker.WithWait(t.TTL/2), locker.WithReleaseTimeout(t.TTL/4))
 		clients[i] = client
@@ -166,7 +168,7 @@ func beliefWindowsUnderFaults(t *trial) {
 					return
 				}
 				hold := rand.N(5 * time.Millisecond)
-				if rand.N(12) == 0 { // long enough for a heartbeat to fail
+				if rand.N(12) == 0 { // long enough for a renewal to fail
 					hold = rand.N(2 * t.TTL)
 				}
 				r := resources[rand.N(len(resources))]
@@ -189,9 +191,9 @@ func beliefWindowsUnderFaults(t *trial) {
 	for i, client := range clients {
 		t.spawn(func() {
 			for _, r := range resources {
-				answered := locker.WithReleaseTimeout(t.TTL/4 + t.slack) // a busy server is no fault
+				answered := locker.WithReleaseTimeout(t.TTL/4 + t.slack) // allows for a busy server
 				lock, err := client.Acquire(calm, r.key, answered)
-				for err != nil && calm.Err() == nil { // a connection may have been reset, a wait cut short
+				for err != nil && calm.Err() == nil { // a connection may have been reset, or the wait may have timed out
 					lock, err = client.Acquire(calm, r.key, answered)
 				}
 				if err != nil {
@@ -208,15 +210,15 @@ func beliefWindowsUnderFaults(t *trial) {
 	}
 	t.spawned.Wait()
 	t.Logf("%d locks under faults, %d of them lost", used.Load(), lost.Load())
-	if used.Load() < believers {
-		t.record(Skipped, "not exercised: %d clients acquired only %d locks under faults", believers, used.Load())
+	if used.Load() < contenders {
+		t.record(Skipped, "not exercised: %d clients acquired only %d locks under faults", contenders, used.Load())
 	}
 	for _, r := range resources {
 		r.check(t)
 	}
 }
 
-// spawnIn is spawn for a goroutine that the check waits for too.
+// spawnIn is spawn, and also adds the goroutine to group.
 func (t *trial) spawnIn(group *sync.WaitGroup, f func()) {
 	group.Add(1)
 	t.spawn(func() {
@@ -225,8 +227,8 @@ func (t *trial) spawnIn(group *sync.WaitGroup, f func()) {
 	})
 }
 
-// injectFaults heals the link, or breaks it in one more way, every 50 to 500 ms until ctx ends. Without a fault for
-// about half of the time there is work to disturb.
+// injectFaults heals the network or adds a fault every 50 to 500 ms, until ctx is done. It heals
+// half of the time, so that there is work to disrupt.
 func (t *trial) injectFaults(ctx context.Context, net *Network) {
 	faults := []func(){
 		net.Hang,
@@ -249,7 +251,7 @@ func (t *trial) injectFaults(ctx context.Context, net *Network) {
 	}
 }
 
-// sometimes lets a random time pass, and is false if ctx ends meanwhile.
+// sometimes sleeps for a random time. It returns false if ctx is done first.
 func sometimes(ctx context.Context, least, most time.Duration) bool {
 	timer := time.NewTimer(least + rand.N(most-least))
 	defer timer.Stop()

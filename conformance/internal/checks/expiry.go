@@ -61,8 +61,8 @@ func noHeartbeat(t *trial) {
 	key := t.key("")
 	before := time.Now()
 	err := client.Do(t.ctx, key, func(ctx context.Context, l *locker.Lock) error {
-		sent, lock := time.Now(), watch(ctx, l) // sent at some moment between before and now
-		net.Cut()                               // so that the server frees the lock, and not a clean-up
+		sent, lock := time.Now(), watch(ctx, l) // the request was sent between before and now
+		net.Cut()                               // so that the key expires and is not released
 		next, granted := t.takeOver(observer, lock, sent.Add(t.freed()))
 		if late := t.expired(lock, granted); late > t.slack {
 			t.Errorf(Liveness, "the context was canceled %v after the deadline, want at most %v", late, t.slack)
@@ -87,7 +87,7 @@ func noHeartbeat(t *trial) {
 }
 
 func heartbeatHolds(t *trial) {
-	// A machine that stands still for nearly as long as the TTL warns, too.
+	// Warn as late as possible, so that a stall of the machine does not cause a warning.
 	before := max(t.TTL/6-t.slack, t.TTL/50)
 	client, spy, _ := t.spied(locker.WithWarning(before, func(*locker.Lock) {
 		t.Errorf(Liveness, "the WithWarning callback ran on a healthy network")
@@ -100,7 +100,7 @@ func heartbeatHolds(t *trial) {
 	}
 }
 
-// staysHeld watches a lock for six TTLs.
+// staysHeld verifies that a lock is held and renewed for six TTLs.
 func (t *trial) staysHeld(lock *watched, spy *spy, observer locker.Locker) {
 	token, renewals := lock.Token(), spy.renewals.Load()
 	for end := time.Now().Add(6 * t.TTL); time.Now().Before(end); t.pass(t.TTL / 10) {
@@ -121,16 +121,16 @@ func blip(t *trial) {
 	t.parallel(2, func(i int) {
 		withReset := i == 1
 		if withReset && t.caps.EarlyFree&locker.EarlyFreeDisconnect != 0 {
-			return // that would be an eviction
+			return // a reset frees this backend's locks
 		}
 		client, spy, net := t.spied()
 		observer, _ := t.open()
 		lock := t.hold(client, t.key(strconv.Itoa(i)))
 		token := lock.Token()
-		t.pass(t.TTL/3 + rand.N(t.TTL/3)) // until any phase of the heartbeat
+		t.pass(t.TTL/3 + rand.N(t.TTL/3)) // a random point in the renewal cycle
 
 		net.Cut()
-		t.pass(t.TTL / 3) // a heartbeat every T/3 can stand twice as much
+		t.pass(t.TTL / 3) // half of what a lock can survive
 		t.mustBeHeld(observer, lock.Key())
 		if withReset {
 			net.Reset()
@@ -152,7 +152,7 @@ func blip(t *trial) {
 func noResurrection(t *trial) {
 	a, _ := t.open()
 	observer, _ := t.open()
-	leases := make([]locker.Lease, 40) // what happens now and then must show, too
+	leases := make([]locker.Lease, 40) // many, to catch an intermittent bug
 	t.parallel(len(leases), func(i int) {
 		if i%2 == 0 {
 			leases[i] = t.acquire(a, t.key(strconv.Itoa(i)))
@@ -179,44 +179,53 @@ func noResurrection(t *trial) {
 	})
 }
 
-// slowLatency returns the one-way latency at which an Extend takes a fifth of the TTL. It measures
-// time because a count of requests would include those that are sent in parallel.
-func (t *trial) slowLatency(l locker.Locker, net *Network) time.Duration {
-	lease := t.acquire(l, t.key("latency"), ttl(long))
-	latency, trips := t.TTL/10, 4 // with more trips, the safety margin could hide a late Start
+// roundTrips measures how many round trips an Acquire and an Extend take. It measures time because
+// a count of requests would include those that are sent in parallel.
+func (t *trial) roundTrips(l locker.Locker, net *Network) (acquire, extend int) {
+	t.warm(l)
+	latency := t.TTL / 40
 	net.Delay(latency, latency)
+	acquire, extend = 8, 4 // with more trips, the safety margin could hide a late Start
+	var leases []locker.Lease
 	for range 2 {
 		began := time.Now()
-		if _, err := l.Extend(t.ctx, lease); err != nil {
-			t.Fatalf(Liveness, "Extend on a slow network: %v", err)
-		}
-		trips = min(trips, max(1, int(time.Since(began)/(2*latency))))
+		lease := t.acquire(l, t.key("latency/"+word(8)), ttl(long))
+		granted := time.Now()
+		leases = append(leases, t.extend(l, lease))
+		acquire = min(acquire, max(1, int(granted.Sub(began)/(2*latency))))
+		extend = min(extend, max(1, int(time.Since(granted)/(2*latency))))
 	}
 	net.Heal()
-	t.release(l, lease)
-	return latency / time.Duration(trips)
+	for _, lease := range leases {
+		t.release(l, lease)
+	}
+	return acquire, extend
 }
 
 // conservativeDeadline checks the deadlines of new and renewed leases on a slow network.
 func conservativeDeadline(t *trial) {
 	observer, observerNet := t.open()
-	latency := t.slowLatency(observer, observerNet)
+	acquireTrips, extendTrips := t.roundTrips(observer, observerNet)
+	// An Acquire takes at most two fifths of the TTL, and an Extend one fifth.
+	forAcquire, forExtend := t.TTL/5/time.Duration(max(2, acquireTrips)), t.TTL/10/time.Duration(extendTrips)
 	t.parallel(10, func(i int) {
 		client, _, net := t.spied()
-		net.Delay(t.TTL/10, t.TTL/10)
+		t.warmUp(client)
+		net.Delay(forAcquire, forAcquire)
 		lock := t.hold(client, t.key(strconv.Itoa(i)+"/once"), locker.WithoutHeartbeat())
 		_, granted := t.takeOver(observer, lock, time.Now().Add(t.freed()))
-		t.knew(lock, granted)
+		t.reportedLost(lock, granted)
 
-		net.Delay(latency, latency)
+		net.Heal()
 		lock = t.hold(client, t.key(strconv.Itoa(i)+"/renewed"))
+		net.Delay(forExtend, forExtend)
 		t.pass(t.TTL + rand.N(t.TTL/3))
 		if err := lock.Err(); err != nil {
 			t.Errorf(Liveness, "the lock was lost although Extend takes only a fifth of the TTL: %v", err)
 		}
 		net.Cut()
 		_, granted = t.takeOver(observer, lock, time.Now().Add(t.freed()))
-		t.knew(lock, granted)
+		t.reportedLost(lock, granted)
 	})
 }
 
@@ -263,12 +272,12 @@ func maxHold(t *trial) {
 	}
 	tries := spy.tries.Load()
 	_, granted := t.takeOver(observer, lock, sent.Add(limit+t.freed()))
-	t.knew(lock, granted)
+	t.reportedLost(lock, granted)
 	if tries != spy.tries.Load() {
 		t.Errorf(Liveness, "the lock was renewed after its maximum hold time")
 	}
 
-	// A work that has ended need not keep others waiting.
+	// Release frees the key even after the maximum hold time.
 	lock = t.hold(client, t.key("released"), locker.WithMaxHold(t.TTL/4))
 	t.endsBy(lock, time.Now().Add(t.TTL/4+t.slack))
 	if err := lock.Release(t.ctx); !errors.Is(err, locker.ErrLost) {

@@ -9,8 +9,8 @@ import (
 	"github.com/locker/locker/conformance/internal/faultnet"
 )
 
-// networkChecks prove that this harness's traffic goes over the Network, and that the faults are real: otherwise every
-// later check would pass without a fault.
+// networkChecks verify that the harness's traffic goes through the Network. Otherwise no fault
+// would be injected, and the other checks would pass in vain.
 var networkChecks = []check{{
 	name:   "faults-are-real-cut",
 	clause: "No data passes during a partition, and blocked data is delivered after Heal.",
@@ -100,7 +100,7 @@ var networkChecks = []check{{
 			}
 			return err == nil
 		})
-		// What has no connections to make again cannot go on with what it was doing.
+		// A backend without connections cannot reconnect, so its wait must end.
 		if net.Stats().Dials == dials {
 			_ = receive(t, ended, t.soon(), "a wait ends when its connection is reset: does the harness use the Network?")
 		}
@@ -116,7 +116,7 @@ func (t *trial) finishRelease(l, observer locker.Locker, lease locker.Lease) {
 	t.release(observer, next)
 }
 
-// deadLink checks that a request does not pass the fault.
+// deadLink verifies that no request gets past the fault.
 func deadLink(t *trial, fault func(*Network)) {
 	l, net := t.open()
 	observer, _ := t.open()
@@ -141,13 +141,14 @@ func deadLink(t *trial, fault func(*Network)) {
 	t.mustBeFree(observer, key)
 }
 
-// atRest waits until nothing is on its way: a call that asks several servers returns when enough of them have answered.
+// atRest waits until no traffic is in flight. A call to several servers may return before all of
+// them have replied.
 func (t *trial) atRest(net *Network) faultnet.Stats {
 	t.eventually(t.TTL, "the idle Locker stops sending", func() bool { return t.still(net) })
 	return net.Stats()
 }
 
-// unanswered makes a call over a dead link: it must end soon after its ctx, with the ctx's error.
+// unanswered makes a call that gets no reply. It must return the context's error promptly.
 func (t *trial) unanswered(what string, call func(context.Context) error) {
 	ctx, cancel := context.WithTimeout(t.ctx, 100*time.Millisecond)
 	defer cancel()

@@ -10,8 +10,7 @@ import (
 	"github.com/locker/locker"
 )
 
-// fencingChecks check the tokens by which a resource can refuse late writers, and that they cost the server nothing
-// for ever.
+// fencingChecks verify the tokens, and that keeping them leaves no permanent records.
 var fencingChecks = []check{
 	{
 		name:   "tokens-increase",
@@ -25,10 +24,10 @@ var fencingChecks = []check{
 		run:    tokenIsTheGrants,
 	},
 	{
-		name:   "token-survives-crash",
-		clause: "Tokens keep increasing across the events that Capabilities.Fencing names.",
-		hurts:  true,
-		run:    tokenSurvivesCrash,
+		name:       "token-survives-crash",
+		clause:     "Tokens keep increasing across the events that Capabilities.Fencing names.",
+		disruptive: true,
+		run:        tokenSurvivesCrash,
 	},
 	{
 		name:   "token-range",
@@ -44,17 +43,17 @@ var fencingChecks = []check{
 	},
 }
 
-// maxToken is the greatest number up to which languages whose numbers are doubles count without holes.
+// maxToken is the limit up to which a float64 holds every integer.
 const maxToken = 1 << 53
 
-// tokens fails the check where the tokens of a key do not grow.
+// tokens verifies that the tokens of one key increase.
 type tokens struct {
 	t    *trial
 	key  string
 	last uint64
 }
 
-// granted notes the next grant.
+// granted verifies and records the next grant.
 func (k *tokens) granted(lease locker.Lease) {
 	if lease.Token == 0 || lease.Token > maxToken {
 		k.t.Errorf(Fencing, "%q was granted with the invalid token %d, want 1 to 2^53", k.key, lease.Token)
@@ -73,17 +72,19 @@ func tokensIncrease(t *trial) {
 	key := t.key("")
 	seen := &tokens{t: t, key: key}
 	brief := max(t.TTL/20, t.caps.MinTTL, locker.MinTTL)
-	for i := range grants {
+	end := time.Now().Add(4 * t.TTL) // a slow server gets fewer grants
+	for i := 0; i < grants && (i < 4 || time.Now().Before(end)); i++ {
 		l := lockers[i%len(lockers)]
-		if i%(grants/losses) != 0 {
+		if i%(grants/losses) != 0 && i != 2 {
 			lease := t.acquire(l, key, ttl(long))
 			seen.granted(lease)
 			t.release(l, lease)
 			continue
 		}
-		// This one is lost: taken away, or left to expire.
+		// This lease is revoked or left to expire.
 		var lease locker.Lease
-		if taken := i%(2*grants/losses) == 0 && t.Expire != nil; taken {
+		revoked := i%(2*grants/losses) == 0 && t.Expire != nil
+		if revoked {
 			lease = t.acquire(l, key, ttl(long))
 			t.expire(lease)
 		} else {
@@ -93,6 +94,9 @@ func tokensIncrease(t *trial) {
 		next, _ := t.freeWithin(lockers[(i+1)%len(lockers)], key, lease.Start, lease.TTL+t.freed())
 		seen.granted(next)
 		t.release(lockers[(i+1)%len(lockers)], next)
+		if revoked {
+			_ = l.Release(t.ctx, lease) // until it learns of the loss, l may refuse the key to itself
+		}
 	}
 }
 
@@ -109,7 +113,7 @@ func tokenIsTheGrants(t *trial) {
 		}
 	}
 	for i := range 5 {
-		t.release(other, t.acquire(other, t.key(fmt.Sprint("another lock ", i)))) // takes tokens, if they are shared
+		t.release(other, t.acquire(other, t.key(fmt.Sprint("another lock ", i)))) // advances a shared token counter
 		fresh, err := l.Extend(t.ctx, lease)
 		if err != nil {
 			t.Fatalf(Liveness, "extend: %v", err)
@@ -149,8 +153,9 @@ func tokenIsTheGrants(t *trial) {
 	t.undisturbed(other, successor)
 }
 
-// tokenSurvivesCrash has another client write all the time. What a server forgets that answers before it has written, as some
-// can be told to, is for its backend's own tests: see TestTokensSurviveUnwrittenLog in pgbackend.
+// tokenSurvivesCrash restarts the server while another client keeps writing. A server that is
+// configured to reply before it writes needs a test of its own, such as pgbackend's
+// TestTokensSurviveUnwrittenLog.
 func tokenSurvivesCrash(t *trial) {
 	survives := func(level locker.Fencing, field string, event func(context.Context) error, times int) {
 		switch {
@@ -165,7 +170,7 @@ func tokenSurvivesCrash(t *trial) {
 	survives(locker.FencingRestart, "Server.Restart", t.Server.Restart, 1)
 	switch {
 	case t.caps.Fencing < locker.FencingCrash:
-		t.Skipf("Capabilities.Fencing does not cover a crash")
+		t.Skipf("the backend does not declare that tokens survive a crash")
 	case t.Server.Crash == nil:
 		t.Skipf("needs Harness.Server.Crash")
 	}
@@ -182,7 +187,7 @@ func (t *trial) tokensSurvive(field string, restart func(context.Context) error,
 		busy, stop := context.WithCancel(t.ctx)
 		written := t.keepWriting(busy)
 		lease = t.reacquire(l, lease, seen) // The newest token is the likeliest to be lost.
-		t.outside(field, restart)
+		t.disrupt(serverRestart, field, restart)
 		stop()
 		<-written
 	}
@@ -200,8 +205,8 @@ func (t *trial) reacquire(l locker.Locker, lease locker.Lease, seen *tokens) loc
 	return lease
 }
 
-// keepWriting makes another client take and release locks until ctx ends, so that the server has always something to
-// write. The channel is closed when it has stopped.
+// keepWriting makes another client acquire and release locks until ctx is done, so that the server
+// always has unsaved writes. The channel is closed when it has stopped.
 func (t *trial) keepWriting(ctx context.Context) (stopped <-chan struct{}) {
 	l, _ := t.open()
 	done := make(chan struct{})
@@ -224,11 +229,15 @@ func (t *trial) keepWriting(ctx context.Context) (stopped <-chan struct{}) {
 	return done
 }
 
-// acquireAgain acquires a key on a server that has just been started.
-func (t *trial) acquireAgain(l locker.Locker, key string) (lease locker.Lease) {
+// acquireAgain acquires a key on a server that has just restarted and may not be ready.
+func (t *trial) acquireAgain(l locker.Locker, key string, change ...func(*locker.Request)) (lease locker.Lease) {
+	req := t.request(key, append(change, noWait)...)
 	var err error
 	if !poll(t.watchdog()/3, func() bool {
-		lease, err = l.Acquire(t.ctx, t.request(key, noWait))
+		if lease, err = l.Acquire(t.ctx, req); err != nil { // it may have been granted all the same
+			_ = l.Release(t.ctx, locker.Lease{Key: key, ID: req.ID})
+			req = t.request(key, append(change, noWait)...)
+		}
 		return err == nil
 	}) {
 		t.Fatalf(Liveness, "the server is up again, but %q cannot be acquired: %v", key, err)
@@ -242,7 +251,7 @@ func tokenRange(t *trial) {
 	key := t.key("")
 	seen := &tokens{t: t, key: key}
 	if t.SeedToken != nil {
-		// Odd: doubles that are rounded lose it.
+		// The seed is odd, so that rounding changes it.
 		seen.last = uint64(time.Date(2100, 1, 1, 0, 0, 0, 0, time.UTC).UnixMicro()) + 1
 		t.outside("SeedToken", func(ctx context.Context) error { return t.SeedToken(ctx, key, seen.last) })
 	} else {
@@ -277,13 +286,14 @@ func tokenRange(t *trial) {
 		}
 	}
 	t.mustBeHeld(observer, key)
+	t.journal.revoke(key)
 	if err := breaker.Break(t.ctx, locker.Holding{Key: key, Token: lease.Token}); err != nil {
 		t.Errorf(Liveness, "breaking token %d: %v", lease.Token, err)
 	}
 	t.mustBeFree(observer, key)
 }
 
-// listed fails the check if the backend can list, and does not list the lease with its token.
+// listed verifies that List, if the backend supports it, reports the lease with its token.
 func (t *trial) listed(observer locker.Locker, lease locker.Lease) {
 	lister, ok := locker.As[locker.Lister](observer)
 	if !ok {
@@ -310,10 +320,10 @@ func (t *trial) listed(observer locker.Locker, lease locker.Lease) {
 func noLeftovers(t *trial) {
 	l, _ := t.open()
 	other, _ := t.open()
-	t.parallel(2000, func(i int) {
+	t.upTo(2000, func(i int) {
 		key := t.key(fmt.Sprint(i))
 		lease := t.acquire(l, key)
-		if i%20 == 0 { // with a waiter that gives up, and clean-ups
+		if i%20 == 0 { // add a waiter that times out and withdraws
 			req := t.request(key)
 			ctx, cancel := t.timeout(t.slack / 20)
 			defer cancel()

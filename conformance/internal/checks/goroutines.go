@@ -3,6 +3,7 @@ package checks
 import (
 	"fmt"
 	"runtime/pprof"
+	"slices"
 	"strings"
 	"time"
 )
@@ -10,10 +11,11 @@ import (
 // labelKey is the profiler label that a check's goroutines carry.
 const labelKey = "conformance"
 
-// screens is the most text of a goroutine dump that anybody reads.
-const screens = 8000
+// maxDump is the maximum length of a goroutine dump, in bytes.
+const maxDump = 8000
 
-// stacksOf are the stacks of the goroutines with a check's label. Each begins with the number of those that share it.
+// stacksOf returns the stacks with a check's label. Each starts with the number of goroutines that
+// share it.
 func stacksOf(id string) (stacks []string) {
 	var profile strings.Builder
 	if err := pprof.Lookup("goroutine").WriteTo(&profile, 1); err != nil {
@@ -28,10 +30,19 @@ func stacksOf(id string) (stacks []string) {
 }
 
 // goroutineCount is the number of goroutines with a check's label.
-func goroutineCount(id string) (count int) {
-	for _, stack := range stacksOf(id) {
+func goroutineCount(id string) int { return countGoroutines(stacksOf(id)) }
+
+// backendGoroutines is goroutineCount without the goroutines of the Network.
+func backendGoroutines(id string) int {
+	return countGoroutines(slices.DeleteFunc(stacksOf(id), func(stack string) bool {
+		return strings.Contains(stack, "faultnet.(*conn).pump") || strings.Contains(stack, "faultnet.(*call).serve")
+	}))
+}
+
+func countGoroutines(stacks []string) (count int) {
+	for _, stack := range stacks {
 		n := 0
-		for line := range strings.Lines(stack) { // the first may be the profile's own
+		for line := range strings.Lines(stack) { // the first line may be the profile's header
 			if _, err := fmt.Sscanf(line, "%d @", &n); err == nil {
 				break
 			}
@@ -41,11 +52,11 @@ func goroutineCount(id string) (count int) {
 	return count
 }
 
-// goroutinesOf lists the stacks of the goroutines with a check's label, as much of them as fits on a screen or two.
+// goroutinesOf returns a truncated dump of the goroutines with a check's label.
 func goroutinesOf(id string) string {
 	text := strings.Join(stacksOf(id), "\n\n")
-	if len(text) > screens {
-		text = text[:screens] + "\n..."
+	if len(text) > maxDump {
+		text = text[:maxDump] + "\n..."
 	}
 	return text
 }

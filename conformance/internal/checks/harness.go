@@ -28,6 +28,9 @@ type Harness struct {
 	Leftovers   func(ctx context.Context) (all, immortal []string, err error)
 	SeedToken   func(ctx context.Context, key string, token uint64) error
 	Artifacts   string
+	Soak        time.Duration
+	Records     bool
+	StrictLoad  bool
 }
 
 // Server mirrors conformance.Server.

@@ -9,7 +9,7 @@ import (
 	"github.com/locker/locker"
 )
 
-// hygieneChecks has what the end of each check does not check anyway: that no connection and no goroutine is left.
+// hygieneChecks add to the search for leaked connections and goroutines that ends every check.
 var hygieneChecks = []check{
 	{
 		name: "dropped-locker",
@@ -25,8 +25,8 @@ var hygieneChecks = []check{
 	},
 }
 
-// nothingPilesUp makes many calls on one Locker, one after the other, that end in every way. What it keeps for the next
-// is allowed, but not more of it with each.
+// nothingPilesUp makes many sequential calls with every kind of result. The Locker may keep
+// resources for reuse, but their number must not grow with the calls.
 func nothingPilesUp(t *trial) {
 	const many, few = 200, 50
 	l, net := t.open()

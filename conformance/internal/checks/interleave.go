@@ -68,6 +68,10 @@ var interleaveChecks = []check{{
 	long: true,
 	run:  interleavedAtExpiry,
 }, {
+	name:   "interleaved-takeover",
+	clause: "A takeover of an expired lease and a late renewal of that lease do not both succeed.",
+	run:    interleavedTakeover,
+}, {
 	name:   "acquire-is-honored",
 	clause: honoredClause + "Acquire.",
 	long:   true,

@@ -25,11 +25,22 @@ type execution struct {
 	lease locker.Lease   // the client's lease, if the scenario starts with one
 }
 
+// execution prepares plan for a new client on a new key.
+func (t *trial) execution(plan experiment, title string) *execution {
+	l, net := t.open()
+	e := &execution{ledger: t.ledger(title), plan: plan, client: contender{l, "the client"}, net: net}
+	e.warmUp()
+	e.req = e.request(t.TTL)
+	return e
+}
+
 // pendingCall is a call that runs in its own goroutine.
 type pendingCall struct {
 	ctx    context.Context // canceled when the call returns
 	cancel context.CancelFunc
 	result chan error
+
+	returned chan struct{}
 }
 
 // run reports whether the call reached request n. An error means that the execution missed its
@@ -66,10 +77,11 @@ func (e *execution) warmUp() {
 
 func (e *execution) start() pendingCall {
 	ctx, cancel := context.WithCancel(e.t.ctx)
-	call := pendingCall{ctx: ctx, cancel: cancel, result: make(chan error, 1)}
+	call := pendingCall{ctx: ctx, cancel: cancel, result: make(chan error, 1), returned: make(chan struct{})}
 	e.note("the client makes the call")
 	e.t.spawn(func() {
 		defer cancel()
+		defer close(call.returned)
 		defer close(call.result)
 		if err := e.plan.call(ctx, e); err != nil {
 			e.note("the call fails: %v", err)
@@ -103,15 +115,19 @@ func (e *execution) settle() {
 }
 
 // advance delivers the first n-1 requests, and reports whether the call is blocked on another.
-func (e *execution) advance(call pendingCall, n int) bool {
-	ctx, cancel := context.WithTimeout(call.ctx, e.t.freed()+e.t.caps.Fallback)
+func (e *execution) advance(call pendingCall, n int) bool { return e.t.stepTo(call.ctx, e.net, n) }
+
+// stepTo is advance for any call on a held Network. The call's return must cancel running.
+func (t *trial) stepTo(running context.Context, net *Network, n int) bool {
+	ctx, cancel := context.WithTimeout(running, t.freed()+t.caps.Fallback)
 	defer cancel()
-	for i := 1; e.net.AwaitRequest(ctx) == nil; i++ {
+	for i := 1; net.AwaitRequest(ctx) == nil; i++ {
 		if i == n {
-			e.settle() // the call may not need this request, if it is only an acknowledgment
-			return call.ctx.Err() == nil
+			// The call may not need this request, if it is only an acknowledgment.
+			poll(t.slack, func() bool { return t.still(net) })
+			return running.Err() == nil
 		}
-		e.net.Step()
+		net.Step()
 	}
 	return false
 }
@@ -119,10 +135,7 @@ func (e *execution) advance(call pendingCall, n int) bool {
 func (e *execution) disrupt(n int) error {
 	if e.plan.deliver {
 		e.note("request %d is delivered, and its reply is delayed", n)
-		before := e.net.Stats()
-		e.net.HoldReplies()
-		e.net.Step()
-		poll(e.t.TTL/10, func() bool { return e.net.Stats().Replies > before.Replies })
+		e.deliver()
 	} else {
 		e.note("request %d is delayed", n)
 	}
@@ -142,6 +155,14 @@ func (e *execution) disrupt(n int) error {
 		e.disconnect(e.client, e.net)
 	}
 	return nil
+}
+
+// deliver lets the paused request reach the server, and holds back the reply.
+func (e *execution) deliver() {
+	before := e.net.Stats()
+	e.net.HoldReplies()
+	e.net.Step()
+	poll(e.t.TTL/10, func() bool { return e.net.Stats().Replies > before.Replies })
 }
 
 // await returns the call's result. It cancels a call that does not return, such as a waiter

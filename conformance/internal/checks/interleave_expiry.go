@@ -66,3 +66,30 @@ func (e *execution) raceExpiry(lead time.Duration) bool {
 	e.release(e.client)
 	return inTime && slowest < 15*time.Millisecond+5*e.t.rtt
 }
+
+// interleavedTakeover delivers a delayed renewal after a takeover has found the lease expired, and
+// before the takeover writes. It finds a write that is conditional only on what a renewal leaves
+// unchanged, such as the owner or a hash of the record.
+func interleavedTakeover(t *trial) {
+	t.parallel(3, func(i int) {
+		e := t.execution(experiment{scenario: acquireNew}, fmt.Sprintf("A renewal arrives before request %d", i+2))
+		l, net := t.open()
+		t.warm(l)
+		holder := contender{l, "the holder"}
+		lease := e.mustAcquire(holder, t.TTL)
+		t.pass(remaining(lease) - t.TTL/8)
+		net.Hold()
+		renewed := make(chan error, 1)
+		t.spawn(func() { renewed <- e.extend(t.ctx, holder, lease) })
+		t.pass(remaining(lease) + t.TTL/20)
+		call := e.startHeld()
+		e.advance(call, i+2)
+		e.note("the holder's renewal is delivered")
+		net.Heal()
+		_ = receive(t, renewed, t.freed(), "the delayed Extend returns") // the ledger judges both results
+		e.net.Heal()
+		_ = e.await(call)
+		e.release(holder)
+		e.release(e.client)
+	})
+}

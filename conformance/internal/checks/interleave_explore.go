@@ -73,15 +73,10 @@ func (ex *explorer) sweep(x experiment) error {
 // execute runs x with a new client on a new key, and reports whether the call reached request n.
 func (ex *explorer) execute(x experiment, n int) (paused bool, err error) {
 	t := ex.t
-	l, net := t.open()
-	e := &execution{
-		ledger: t.ledger(fmt.Sprintf("%v at request %d", x, n)), plan: x,
-		client: contender{l, "the client"}, net: net, rival: ex.rival, observer: ex.observer,
-	}
-	e.warmUp()
-	e.req = e.request(t.TTL)
+	e := t.execution(x, fmt.Sprintf("%v at request %d", x, n))
+	e.rival, e.observer = ex.rival, ex.observer
 	paused, err = e.run(n)
-	if err := l.Close(); err != nil {
+	if err := e.client.Close(); err != nil {
 		t.Errorf(Hygiene, "Close: %v", err)
 	}
 	ex.audits.Go(e.audit)

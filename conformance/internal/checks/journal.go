@@ -3,10 +3,13 @@ package checks
 import (
 	"context"
 	"errors"
+	"fmt"
+	"slices"
 	"sync"
 	"time"
 
 	"github.com/locker/locker"
+	"github.com/locker/locker/conformance/internal/faultnet"
 )
 
 // A journal records the calls that a check makes. It supplies the timeline of a failure, and the
@@ -17,6 +20,9 @@ type journal struct {
 	keys    map[string]*keyRecord
 	faults  []entry
 	lastKey string // of the call that returned last
+
+	violations []violation
+	disturbed  sync.Map // set of client numbers
 }
 
 // keyRecord is the recent history of one key.
@@ -24,11 +30,23 @@ type keyRecord struct {
 	entries []entry
 	pending map[*entry]bool
 
-	lease     locker.Lease // the last grant that was still valid when Acquire returned it
-	ended     bool         // its holder has called Release, or it was revoked
-	violation Class        // what the last grant violated, if anything
-	worst     Class        // the worst violation by any grant
-	proof     []entry      // the entries up to that grant
+	// Only grants that were still valid when Acquire returned them count.
+	holders     map[string]holder // by ID: the last writer or the readers, until released or revoked
+	writerID    string            // of the last writer
+	writerToken uint64
+	readerToken uint64 // the highest since the last writer
+
+	violation Class   // what the last grant violated, if anything
+	worst     Class   // the worst violation by any grant
+	proof     []entry // the entries up to that grant
+	last      int     // the client that got the last grant
+}
+
+// holder is a lease with the client that got it.
+type holder struct {
+	lease  locker.Lease
+	client int
+	shared bool
 }
 
 // record returns the history of key. The caller holds j.mu.
@@ -37,7 +55,7 @@ func (j *journal) record(key string) *keyRecord {
 		j.keys = make(map[string]*keyRecord)
 	}
 	if j.keys[key] == nil {
-		j.keys[key] = &keyRecord{pending: make(map[*entry]bool)}
+		j.keys[key] = &keyRecord{pending: make(map[*entry]bool), holders: make(map[string]holder)}
 	}
 	return j.keys[key]
 }
@@ -57,8 +75,8 @@ func (j *journal) begin(client int, method, key, id string) *entry {
 	e := &entry{client: client, what: method, called: time.Now()}
 	k := j.record(key)
 	k.pending[e] = true
-	if method == methodRelease && id == k.lease.ID {
-		k.ended = true
+	if method == methodRelease {
+		delete(k.holders, id)
 	}
 	return e
 }
@@ -75,33 +93,56 @@ func (j *journal) end(e *entry, key, id string, lease locker.Lease, err error) {
 	k.add(*e)
 	switch {
 	case err == nil && e.what == methodAcquire:
-		k.granted(lease, e.at)
-	case err == nil && e.what == methodExtend && id == k.lease.ID:
-		if lease.Start.After(k.lease.Start) {
-			k.lease = lease
+		if previous := k.granted(holder{lease, e.client, e.shared}, e.at); k.violation != 0 {
+			j.violations = append(j.violations, violation{key, k.violation, previous, e.client})
+		}
+	case err == nil && e.what == methodExtend:
+		if h, ok := k.holders[id]; ok && lease.Start.After(h.lease.Start) {
+			h.lease = lease
+			k.holders[id] = h
 		}
 	case errors.Is(err, locker.ErrHeld):
 		k.violation = 0
+	case err != nil && !errors.Is(err, locker.ErrLost):
+		j.disturb(e.client) // A driver may close the connection of an interrupted call.
 	}
 }
 
-// granted compares a grant with the previous one. The time is read after Acquire has returned, and
-// a lease ends before Release is called, so delays can hide an overlap but cannot create one.
-func (k *keyRecord) granted(lease locker.Lease, now time.Time) {
-	k.violation = 0
-	switch {
-	case early(lease, now) <= 0:
-		return // It has already expired, so it may be older than k.lease.
-	case k.lease.ID == "" || k.lease.ID == lease.ID:
-	case !k.ended && early(k.lease, now) > 0:
-		k.violation = Exclusion
-	case lease.Token <= k.lease.Token:
+// granted compares a grant with the earlier ones, and returns the client that it may conflict with.
+// The time is read after Acquire has returned, and a lease ends before Release is called, so delays
+// can hide an overlap but cannot create one.
+func (k *keyRecord) granted(next holder, now time.Time) (previous int) {
+	k.violation, previous = 0, k.last
+	lease := next.lease
+	if early(lease, now) <= 0 {
+		return previous // It has already expired, so it may be older than the last grant.
+	}
+	floor := k.writerToken
+	if !next.shared {
+		floor = max(floor, k.readerToken)
+	}
+	if lease.ID != k.writerID && k.last != 0 && lease.Token <= floor {
 		k.violation = Fencing
 	}
-	if k.violation > k.worst {
-		k.worst, k.proof = k.violation, append([]entry(nil), k.entries...)
+	for id, h := range k.holders {
+		if h.shared && next.shared {
+			continue
+		}
+		if id != lease.ID && early(h.lease, now) > 0 {
+			k.violation, previous = Exclusion, h.client
+		}
+		delete(k.holders, id)
 	}
-	k.lease, k.ended = lease, false
+	if k.violation > k.worst {
+		k.worst, k.proof = k.violation, slices.Clone(k.entries)
+	}
+	k.holders[lease.ID], k.last = next, next.client
+	if next.shared {
+		k.readerToken = max(k.readerToken, lease.Token)
+	} else {
+		k.writerID, k.writerToken, k.readerToken = lease.ID, lease.Token, 0
+	}
+	return previous
 }
 
 // revoke records that the check takes the lock away, so that the next grant is legitimate.
@@ -109,8 +150,19 @@ func (j *journal) revoke(key string) {
 	j.mu.Lock()
 	defer j.mu.Unlock()
 	k := j.record(key)
-	k.ended = true
+	clear(k.holders)
+	j.disturb(k.last) // A revocation may end the whole session.
 	k.add(entry{at: time.Now(), what: "the suite revokes the lease"})
+}
+
+// revokeReader is revoke for one of a key's readers.
+func (j *journal) revokeReader(lease locker.Lease) {
+	j.mu.Lock()
+	defer j.mu.Unlock()
+	k := j.record(lease.Key)
+	j.disturb(k.holders[lease.ID].client)
+	delete(k.holders, lease.ID)
+	k.add(entry{at: time.Now(), what: fmt.Sprint("the suite revokes the reader with token ", lease.Token)})
 }
 
 // fault records a fault that affects one client, or all of them if client is 0.
@@ -141,6 +193,23 @@ func (j *journal) worstKey() (key string, class Class) {
 	return key, class
 }
 
+// allViolations returns the proven violations.
+func (j *journal) allViolations() []violation {
+	j.mu.Lock()
+	defer j.mu.Unlock()
+	return slices.Clone(j.violations)
+}
+
+// disturb records that the check may have ended a session of the client, or of any client if it is 0.
+func (j *journal) disturb(client int) { j.disturbed.Store(client, true) }
+
+// wasDisturbed reports whether the check may have ended a session of the client.
+func (j *journal) wasDisturbed(client int) bool {
+	_, one := j.disturbed.Load(client)
+	_, all := j.disturbed.Load(0)
+	return one || all
+}
+
 const (
 	methodAcquire = "Acquire"
 	methodExtend  = "Extend"
@@ -158,6 +227,7 @@ func (r *recorder) Unwrap() locker.Locker { return r.Locker }
 
 func (r *recorder) Acquire(ctx context.Context, req locker.Request) (locker.Lease, error) {
 	e := r.journal.begin(r.client, methodAcquire, req.Key, req.ID)
+	e.shared = req.Shared
 	lease, err := r.Locker.Acquire(ctx, req)
 	r.journal.end(e, req.Key, req.ID, lease, err)
 	return lease, err
@@ -175,4 +245,28 @@ func (r *recorder) Release(ctx context.Context, lease locker.Lease) error {
 	err := r.Locker.Release(ctx, lease)
 	r.journal.end(e, lease.Key, lease.ID, lease, err)
 	return err
+}
+
+func (r *recorder) Close() error {
+	r.journal.disturb(r.client)
+	return r.Locker.Close()
+}
+
+func (r *recorder) BatchLimit(l locker.Locker) int {
+	if l != r {
+		return 0
+	}
+	return faultnet.BatchLimit(r.Locker)
+}
+
+func (r *recorder) ExtendBatch(ctx context.Context, leases []locker.Lease) []locker.ExtendResult {
+	entries := make([]*entry, len(leases))
+	for i, lease := range leases {
+		entries[i] = r.journal.begin(r.client, methodExtend, lease.Key, lease.ID)
+	}
+	results := faultnet.ExtendBatch(ctx, r.Locker, leases)
+	for i, result := range results[:min(len(results), len(leases))] {
+		r.journal.end(entries[i], leases[i].Key, leases[i].ID, result.Lease, result.Err)
+	}
+	return results
 }

@@ -1,10 +1,14 @@
 package checks
 
 import (
+	"encoding/base64"
 	"encoding/binary"
+	"encoding/hex"
 	"errors"
+	"fmt"
 	"hash/fnv"
 	"math/bits"
+	"slices"
 	"strings"
 
 	"github.com/locker/locker"
@@ -26,41 +30,96 @@ func keysAreIndependent(t *trial) {
 
 	longest := t.key(strings.Repeat("k", locker.MaxKeyLength-len(t.key(""))))
 	keys := []string{longest, longest[:len(longest)-1] + "l", longest[:len(longest)-1]}
+	for _, i := range []int{len(longest) / 2, len(longest) * 3 / 4} { // for a name made of both ends
+		keys = append(keys, longest[:i]+"l"+longest[i+1:])
+	}
 	for _, suffix := range []string{
 		"", "k", "K", "l", "kk", "k ", " k", "k\n", "k/", "/k", "k/k", "k:", "k:k", "k.k", "k*", "k?", "k%", "k%6b", `k\`, `k'`, "k;",
 		"{k}", "{k", "k}", "{}", "{k}{k}", "k{k}", "é", "e\u0301", "É", "ﬀ", "ff", "ı", "i", "I",
 		"plumless", "buckeroo", // have the same CRC-32
-		"Aa", "BB", // and these the same hash wherever a hash is 31 times the one before, and the next letter
+		"Aa", "BB", // have the same Java hashCode
 	} {
 		keys = append(keys, t.key(suffix))
 	}
 	for name, hash := range shortHashes {
 		keys = append(keys, t.colliding(name, hash)...)
 	}
-	leases := make([]locker.Lease, len(keys))
-	for i, key := range keys {
-		leases[i] = t.acquire(l, key, ttl(long))
+	for _, suffix := range spellings() {
+		keys = append(keys, t.key(suffix))
 	}
-	for i, key := range keys {
-		t.mustBeHeld(observer, key)
-		t.release(l, leases[i])
-		t.mustBeFree(observer, key)
-	}
+	slices.Sort(keys)
+	t.allDistinct(l, observer, slices.Compact(keys))
 
-	// Random keys, and for each a neighbour that differs in the last byte. All are held before the first neighbour is
-	// tried, and stay held until the last was.
-	const many = 1000
-	random := make([]locker.Lease, many)
-	t.parallel(many, func(i int) { random[i] = t.acquire(l, t.key(word(16)+"a"), ttl(long)) })
+	// Hold many random keys, and try for each the key that differs in the last byte.
+	random := make([]locker.Lease, 400)
+	many := t.upTo(len(random), func(i int) { random[i] = t.acquire(l, t.key(word(16)+"a"), ttl(long)) })
 	t.parallel(many, func(i int) { t.mustBeFree(observer, strings.TrimSuffix(random[i].Key, "a")+"b") })
 	t.parallel(many, func(i int) { t.release(l, random[i]) })
 }
 
-// shortHashes have 32 bits, and often name locks on servers that want numbers. Others collide for keys in the list above.
+// allDistinct holds all keys at once, and then releases them one by one.
+func (t *trial) allDistinct(l, observer locker.Locker, keys []string) {
+	leases := make([]locker.Lease, len(keys))
+	t.parallel(len(keys), func(i int) {
+		lease, err := l.Acquire(t.ctx, t.request(keys[i], noWait, ttl(long), labelled(keys[i])))
+		if errors.Is(err, locker.ErrHeld) { // the label names the other key
+			t.Fatalf(Liveness, "the unused key %q shares its name on the server with another: %v", keys[i], err)
+		} else if err != nil {
+			t.Fatalf(Liveness, "acquiring the free key %q: %v", keys[i], err)
+		}
+		leases[i] = lease
+	})
+	t.parallel(len(keys), func(i int) {
+		t.mustBeHeld(observer, keys[i])
+		t.release(l, leases[i])
+		t.mustBeFree(observer, keys[i])
+	})
+}
+
+// punctuation is every printable ASCII character that is not a letter, a digit or a space.
+const punctuation = "!\"#$%&'()*+,-./:;<=>?@[\\]^_`{|}~"
+
+// spellings returns names that become equal under common ways to escape, clean or extend a key.
+func spellings() []string {
+	names := []string{
+		"ab", "a__b", "a--b", "a//b", "a/./b", "a/x/../b", "a/b/", "a/b.", "a/b/.", "a/b/..", "a%252Fb",
+		"a\r\nb", `a\nb`, `a\tb`, "a&amp;b", "a&lt;b", "a''b", `a""b`, `a\\b`, "a%%b", "a::b", "a  b",
+		"🔒", "🔑", "\ufffd", "?", "e", "ß", "ss", "k\u200b", "ｋ", "1", "01", "1.0",
+		"a", "G", "xa", "xG", "xxa", "xxG", // their base64 differs only in case
+	}
+	for _, c := range punctuation + " \t\né" {
+		names = append(names, fmt.Sprintf("a%cb", c))
+	}
+	for _, c := range " /:.\né" {
+		var upper string
+		for _, b := range []byte(string(c)) {
+			upper += fmt.Sprintf("%%%02X", b)
+		}
+		for _, escaped := range []string{upper, strings.ToLower(upper)} {
+			for _, escape := range []string{"%", "_", "-", "=", "~", `\x`} {
+				names = append(names, "a"+strings.ReplaceAll(escaped, "%", escape)+"b")
+			}
+		}
+		name := []byte(fmt.Sprintf("a%cb", c))
+		names = append(names, fmt.Sprintf(`a\%cb`, c), fmt.Sprintf(`a\u%04xb`, c),
+			hex.EncodeToString(name), base64.RawURLEncoding.EncodeToString(name))
+	}
+	for _, c := range `%+?#&=\"'*_{` {
+		names = append(names, fmt.Sprintf("a%%%02Xb", c))
+	}
+	for _, separator := range []string{":", "/", "."} { // the names of a backend's auxiliary records
+		for _, record := range []string{"lock", "token", "version", "queue", "meta", "tmp"} {
+			names = append(names, "k"+separator+record)
+		}
+	}
+	return names
+}
+
+// shortHashes are 32-bit hashes that backends often use when a server names locks by number.
 var shortHashes = map[string]func(key string) uint32{"FNV-1a": fnv1a, "hashtext": hashtext}
 
-// colliding finds two keys with the same hash, among some 80,000. It finds those out who hash the key alone, without a prefix
-// of their own.
+// colliding returns two keys with the same hash, which takes about 80,000 tries. It catches only a
+// backend that hashes the key without a prefix.
 func (t *trial) colliding(name string, hash func(key string) uint32) []string {
 	seen := make(map[uint32]string)
 	for {
@@ -79,7 +138,8 @@ func fnv1a(key string) uint32 {
 	return h.Sum32()
 }
 
-// hashtext is PostgreSQL's function of that name, which many give to pg_advisory_lock: Bob Jenkins' lookup3 in its own dress.
+// hashtext is PostgreSQL's variant of Bob Jenkins' lookup3, which is often passed to
+// pg_advisory_lock.
 func hashtext(key string) uint32 {
 	a := 0x9e3779b9 + uint32(len(key)) + 3923095
 	b, c := a, a

@@ -2,7 +2,7 @@ package checks
 
 import "testing"
 
-// TestHashtext compares with what PostgreSQL answers.
+// TestHashtext compares with results from PostgreSQL.
 func TestHashtext(t *testing.T) {
 	t.Parallel()
 	for key, want := range map[string]int32{

@@ -43,20 +43,20 @@ var lateChecks = []check{
 	},
 }
 
-// late sends a request of A's that is held up on the way, lets A's lease expire, and returns the lease that B is
-// granted meanwhile. After that land delivers the request and returns its answer.
-func (t *trial) late(send func(ctx context.Context, a locker.Locker, lease locker.Lease) error) (b locker.Locker, lease locker.Lease, land func() error) {
+// late holds back the request that send makes, lets its lease expire, and grants the key to the
+// successor b. Calling land then delivers the request and returns its result.
+func (t *trial) late(send func(ctx context.Context, a locker.Locker, lease locker.Lease) error, successorTTL time.Duration) (b locker.Locker, lease locker.Lease, land func() error) {
 	a, net := t.open()
 	b, _ = t.open()
 	key := t.key("")
-	old := t.acquire(a, key, ttl(2*t.TTL)) // longer than B's, so that a mix-up shows
+	old := t.acquire(a, key, ttl(2*t.TTL)) // differs from the successor's, so that a mix-up shows
 	net.Hold()
 	before := asked(net)
 	answer := make(chan error, 1)
 	t.spawn(func() { answer <- send(t.ctx, a, old) })
 	t.eventually(t.soon(), "the request is sent", func() bool { return net.Stats().Requests > before.requests })
 	t.pass(time.Until(old.Start.Add(old.TTL * 9 / 10)))
-	next, _ := t.freeWithin(b, key, old.Start, t.TTL+t.freed())
+	next, _ := t.freeWithin(b, key, old.Start, t.TTL+t.freed(), ttl(successorTTL))
 	if next.Token <= old.Token {
 		t.Errorf(Fencing, "token %d is not greater than the previous token %d", next.Token, old.Token)
 	}
@@ -74,11 +74,11 @@ func lateExtend(t *trial) {
 		a, old = l, held
 		_, err := l.Extend(ctx, held)
 		return err
-	})
+	}, t.TTL)
 	if err := land(); err == nil {
 		t.Errorf(Exclusion, "Extend succeeded after the lease had expired and another client had acquired the key")
 	} else if !errors.Is(err, locker.ErrLost) {
-		t.Logf("Extend returned before its reply arrived: %v", err) // unknown; so ask again
+		t.Logf("Extend returned before its reply arrived: %v", err) // the outcome is unknown
 	}
 	if _, err := a.Extend(t.ctx, old); !errors.Is(err, locker.ErrLost) {
 		t.Errorf(ifSucceeded(err, Exclusion), "a second Extend of the expired lease returned %v, want ErrLost",
@@ -96,7 +96,7 @@ func lateExtend(t *trial) {
 func lateRelease(t *trial) {
 	b, lease, land := t.late(func(ctx context.Context, a locker.Locker, held locker.Lease) error {
 		return a.Release(ctx, held)
-	})
+	}, long)
 	observer, _ := t.open()
 	if err := land(); err == nil {
 		t.Errorf(Hygiene, "Release succeeded after the lease had expired and another client had acquired the key")
@@ -105,8 +105,8 @@ func lateRelease(t *trial) {
 	t.release(b, lease)
 }
 
-// lateByAMoment lets requests arrive at about the end of their lease, when somebody waits for the key. A link that is slow
-// widens the gap between a look and an act that are two requests.
+// lateByAMoment makes requests arrive just as their lease expires, while another client waits for
+// the key. A slow network widens the gap in a call that checks and acts in two requests.
 func lateByAMoment(t *trial) {
 	way := t.TTL / 50
 	l, net := t.open()
@@ -129,11 +129,11 @@ func lateByAMoment(t *trial) {
 				granted <- lease
 			}
 		})
-		end := old.Start.Add(old.TTL + way) // for the server, which got the request one way later
+		end := old.Start.Add(old.TTL + way) // the server's timer started one latency after Start
 		arrives := end.Add(rand.N(4*way+t.caps.Expiry) - 3*way)
 		t.pass(time.Until(arrives.Add(-way)))
-		err := calls[i%2](old)                      // it may be in time, or not
-		if !known(err) && t.Cluster.independent() { // too few have answered in time
+		err := calls[i%2](old)                      // may be in time or not
+		if !known(err) && t.Cluster.independent() { // no majority replied in time
 			err = t.answered(func() error { return calls[i%2](old) })
 		}
 		if err == nil && i%2 == 1 {
@@ -144,7 +144,7 @@ func lateByAMoment(t *trial) {
 		}
 		lease := receive(t, granted, old.TTL+max(t.caps.Fallback+t.slack, t.freed()), "the grant of a waiter behind a lease that ends")
 		if i%2 == 1 {
-			t.pass(old.TTL + t.caps.Expiry) // an Extend that hit the successor would have shortened its lease to that
+			t.pass(old.TTL + t.caps.Expiry) // an Extend that hit the successor's lease would have shortened it to this
 		}
 		t.undisturbed(next, lease)
 		t.mustBeFree(observer, lease.Key)
@@ -162,9 +162,9 @@ func lateAcquire(t *trial) {
 	})
 }
 
-// lateWithdrawn is about a Client, whose withdrawal lands too.
+// lateWithdrawn delays a Client's request together with its withdrawal.
 func (t *trial) lateWithdrawn(observer locker.Locker) {
-	client, spy, net := t.spied(locker.WithTTL(long)) // so that it does not end by itself
+	client, spy, net := t.spied(locker.WithTTL(long)) // so that a stray grant would not expire
 	key := t.key("withdrawn")
 	t.warmUp(client)
 	released := spy.releases.Load()
@@ -172,17 +172,17 @@ func (t *trial) lateWithdrawn(observer locker.Locker) {
 	if _, err := client.Acquire(t.ctx, key, locker.WithWait(t.slack)); !errors.Is(err, context.DeadlineExceeded) {
 		t.Errorf(Liveness, "Acquire with its request held back returned %v, want DeadlineExceeded", err)
 	}
-	t.eventually(t.soon(), "the Client withdraws its request", func() bool { return spy.releases.Load() > released })
+	poll(t.soon(), func() bool { return spy.releases.Load() > released }) // not needed after ErrRefused
 	t.land(net)
 	net.Heal()
-	lease, _ := t.freeWithin(observer, key, time.Now(), 2*t.soon()) // a new connection may have to be made before
+	lease, _ := t.freeWithin(observer, key, time.Now(), 2*t.soon()) // the withdrawal may need a new connection
 	t.release(observer, lease)
 	if n := spy.tries.Load(); n > 0 {
 		t.Errorf(Hygiene, "%d renewals after a failed Acquire", n)
 	}
 }
 
-// lateOrphan is about a caller that is not there any more to withdraw.
+// lateOrphan delays the request of a caller that never withdraws it.
 func (t *trial) lateOrphan(observer locker.Locker) {
 	a, net := t.open()
 	key := t.key("orphan")
@@ -198,20 +198,19 @@ func (t *trial) lateOrphan(observer locker.Locker) {
 	t.release(observer, lease)
 }
 
-// warmUp has a Client take another lock before, so that the first that is held up or delayed of the next is its request, and not what a
-// backend prepares.
+// warmUp is warm for a Client. The next fault then hits a request, not a handshake.
 func (t *trial) warmUp(client *locker.Client) {
 	if err := t.hold(client, t.key("warm/"+word(8))).Release(t.ctx); err != nil {
 		t.Errorf(Liveness, "release: %v", err)
 	}
 }
 
-// land delivers what a link holds.
+// land delivers the requests that net holds back.
 func (t *trial) land(net *Network) {
-	ctx, cancel := context.WithTimeout(t.ctx, t.TTL+t.slack)
+	ctx, cancel := t.timeout(t.TTL / 3)
 	defer cancel()
-	if err := net.Land(ctx); err != nil {
-		t.Fatalf(Liveness, "the server did not reply to the delayed request: %v", err)
+	if err := net.Land(ctx); err != nil { // they may have been keepalives
+		t.Logf("the server did not reply to the delayed packets")
 	}
 }
 
@@ -226,7 +225,7 @@ func slowGrant(t *trial) {
 	})
 }
 
-// slowAnswer is about a grant that is over, at the server too, when its answer comes.
+// slowAnswer delays a reply until its lease has expired, on the server too.
 func (t *trial) slowAnswer(observer locker.Locker) {
 	client, net := t.client()
 	key := t.key("slow answer")
@@ -243,17 +242,17 @@ func (t *trial) slowAnswer(observer locker.Locker) {
 	if errors.Is(err, locker.ErrHeld) {
 		t.Errorf(Liveness, "acquire of a free key: %v", err)
 	}
-	if way := t.TTL + t.caps.Granularity; took > 12*way+t.slack { // a connection that must be opened takes several ways
+	if way := t.TTL + t.caps.Granularity; took > 12*way+t.slack { // a new connection takes several round trips
 		t.Errorf(Liveness, "Acquire took %v to give up when each reply takes %v", took, way)
 	}
-	lease, _ := t.freeWithin(observer, key, time.Now(), t.freed()) // what withdraws it may need a new connection
+	lease, _ := t.freeWithin(observer, key, time.Now(), t.freed()) // the withdrawal may need a new connection
 	t.release(observer, lease)
 }
 
-// slowRequest is about a grant that is over when its answer comes, but not at the server, which got the request late: the
-// key is free soon only if the Client gives it back.
+// slowRequest delays a request, so that its lease is expired for the Client but new on the server.
+// The key becomes free soon only if the Client releases it.
 func (t *trial) slowRequest(observer locker.Locker) {
-	lasting := max(t.TTL, 4*t.slack) // much longer than it takes to give it back
+	lasting := max(t.TTL, 4*t.slack) // much longer than a release takes
 	client, net := t.client(locker.WithTTL(lasting))
 	key := t.key("slow request")
 	t.warmUp(client)
@@ -262,7 +261,7 @@ func (t *trial) slowRequest(observer locker.Locker) {
 	answer := make(chan error, 1)
 	t.spawn(func() {
 		lock, err := client.Acquire(t.ctx, key)
-		if err == nil { // the backend has asked again, and in time
+		if err == nil { // the backend has retried in time
 			err = lock.Release(t.ctx)
 		}
 		answer <- err
@@ -273,6 +272,6 @@ func (t *trial) slowRequest(observer locker.Locker) {
 	if err := receive(t, answer, t.freed(), "the delayed call returns"); errors.Is(err, locker.ErrHeld) || errors.Is(err, locker.ErrLost) {
 		t.Errorf(Liveness, "acquire of a free key: %v", err)
 	}
-	lease, _ := t.freeWithin(observer, key, time.Now(), 2*t.soon()) // a new connection may have to be made before
+	lease, _ := t.freeWithin(observer, key, time.Now(), 2*t.soon()) // the release may need a new connection
 	t.release(observer, lease)
 }

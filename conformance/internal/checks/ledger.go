@@ -68,6 +68,13 @@ func (l *ledger) violation(class Class, format string, args ...any) {
 	}
 }
 
+// failf is violation for a caller that does not hold l.mu.
+func (l *ledger) failf(class Class, format string, args ...any) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.violation(class, format, args...)
+}
+
 // record verifies a lease that op has just returned to c.
 func (l *ledger) record(c contender, op string, lease locker.Lease) {
 	until := lease.Start.Add(lease.TTL).Sub(l.began).Seconds()
@@ -209,8 +216,6 @@ func (l *ledger) outlast(holder, observer contender) {
 func (l *ledger) confirm(c contender) {
 	lease, ok := l.claim(c)
 	if ok && errors.Is(l.extend(l.t.ctx, c, lease), locker.ErrLost) && remaining(lease) > 0 {
-		l.mu.Lock()
-		defer l.mu.Unlock()
-		l.violation(Exclusion, "the server dropped %s's valid lease: Extend returned ErrLost", c.name)
+		l.failf(Exclusion, "the server dropped %s's valid lease: Extend returned ErrLost", c.name)
 	}
 }

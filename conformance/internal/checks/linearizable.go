@@ -1,11 +1,14 @@
 package checks
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"math"
 	"math/rand/v2"
+	"slices"
+	"strings"
 	"sync"
 	"time"
 
@@ -14,78 +17,134 @@ import (
 	"github.com/locker/locker"
 )
 
-// operation is one call and what is known of it. Times count from the beginning of the history, in nanoseconds.
+// operation is one call and its result. Times are nanoseconds since the start of the history.
 type operation struct {
 	do         string // "acquire", "extend", "release", "clean up"
 	key, id    string
-	call, over int64 // over is never, while it may still take effect
-	known      bool  // whether it was answered
-	held, lost bool  // answered ErrHeld or ErrLost
+	shared     bool
+	call, over int64 // over is never while the call may still take effect
+	known      bool  // the outcome is known
+	held, lost bool  // it returned ErrHeld or ErrLost
 	token      uint64
-	until      int64 // of an answered acquire or extend: Start + TTL, by the fastest clock
-	ttl        int64 // as asked, by that clock
+	until      int64 // Start + TTL of the returned lease, on the fastest allowed clock
+	ttl        int64 // the requested TTL, on that clock
 }
 
 const never = math.MaxInt64
 
-// lockState is a lock as the model sees it.
+// lockState is the model of one lock. States share their holders, so a change copies them.
 type lockState struct {
-	holder string // the grant's ID; "" if it is free
-	until  int64  // before it, the grant does not end by itself
-	token  uint64 // the last that is known
-	now    int64  // no later operation can have happened before
+	holders     []modelLease // one writer or several readers, sorted by ID
+	token       uint64       // the highest known token
+	writerToken uint64       // the last known token of a writer
+	now         int64        // the earliest time of the next operation
 }
 
-// step is the specification. An operation takes place at a moment between its call and its end, and the earliest
-// possible one allows the most afterwards. A grant that has run out may end or not: it does where another answer needs
-// it. What was not answered can always be placed after everything else, where it explains nothing.
+// modelLease is a lease in a lockState.
+type modelLease struct {
+	id     string
+	shared bool
+	token  uint64 // 0 if unknown
+	until  int64  // the lease does not expire before this time
+}
+
+// step is the specification. It places each operation at the earliest possible time, which permits
+// the most afterwards. An expired lease ends only when another result requires it. An operation
+// with an unknown outcome can always be placed last, where it has no effect.
 func (s lockState) step(op operation) (lockState, bool) {
 	s.now = max(s.now, op.call)
-	mine := s.holder == op.id
+	own := func(l modelLease) bool { return l.id == op.id }
+	conflicts := func(l modelLease) bool { return !l.shared || !op.shared }
+	i := slices.IndexFunc(s.holders, own)
+	mine, blocked := i >= 0, slices.ContainsFunc(s.holders, conflicts)
 	switch {
 	case !op.known && op.do == "acquire":
-		if s.holder == "" {
-			s.holder, s.until = op.id, s.now+op.ttl
+		if !blocked {
+			s.put(modelLease{id: op.id, shared: op.shared, until: s.now + op.ttl})
 		}
 	case !op.known && op.do == "extend":
 		if mine {
-			s.until = max(s.until, s.now+op.ttl)
+			s.renew(i, s.now+op.ttl)
 		}
 	case op.held:
-		if s.holder == "" || mine {
+		// Readers that may all have expired can hide a writer whose outcome is unknown.
+		valid := slices.ContainsFunc(s.holders, func(l modelLease) bool { return l.until > op.over })
+		if len(s.holders) == 0 || mine || !blocked && valid {
 			return s, false
 		}
 	case op.do == "acquire":
-		if !s.expires(op.over) || op.token <= s.token {
+		if !s.expires(conflicts, op.over) || !s.issue(op) {
 			return s, false
 		}
-		s.holder, s.until, s.token = op.id, op.until, op.token
+		s.put(modelLease{op.id, op.shared, op.token, op.until})
 	case op.lost:
-		if mine && !s.expires(op.over) {
+		if !s.expires(own, op.over) {
 			return s, false
 		}
 	case op.do == "extend":
 		if !mine {
 			return s, false
 		}
-		s.until = max(s.until, op.until)
-	case mine: // a release or clean-up
-		s.holder = ""
+		s.renew(i, op.until)
+	case mine: // a release or withdrawal
+		s.remove(own)
 	case op.known && op.do == "release":
 		return s, false
 	}
 	return s, s.now <= op.over
 }
 
-// expires ends a grant that may have run out by the moment over, and is true if nobody holds the lock then.
-func (s *lockState) expires(over int64) bool {
-	if s.holder != "" {
-		if max(s.now, s.until) > over {
-			return false
+// expires ends the matching leases, and reports whether they may all have expired by the time over.
+func (s *lockState) expires(match func(modelLease) bool, over int64) bool {
+	for _, l := range s.holders {
+		if match(l) {
+			s.now = max(s.now, l.until)
 		}
-		s.now, s.holder = max(s.now, s.until), ""
 	}
-	return true
+	s.remove(match)
+	return s.now <= over
+}
+
+// issue records the token of a grant, and reports whether it is valid.
+func (s *lockState) issue(op operation) bool {
+	floor := s.writerToken
+	if !op.shared {
+		floor, s.writerToken = s.token, op.token
+	}
+	s.token = max(s.token, op.token)
+	return op.token > floor && !slices.ContainsFunc(s.holders, func(l modelLease) bool { return l.token == op.token })
+}
+
+func (s *lockState) put(lease modelLease) {
+	s.holders = append(slices.Clone(s.holders), lease)
+	slices.SortFunc(s.holders, func(a, b modelLease) int { return strings.Compare(a.id, b.id) })
+}
+
+func (s *lockState) renew(i int, until int64) {
+	s.holders = slices.Clone(s.holders)
+	s.holders[i].until = max(s.holders[i].until, until)
+}
+
+func (s *lockState) remove(match func(modelLease) bool) {
+	s.holders = slices.DeleteFunc(slices.Clone(s.holders), match)
+}
+
+func (s lockState) equal(other lockState) bool {
+	return s.token == other.token && s.writerToken == other.writerToken && s.now == other.now &&
+		slices.Equal(s.holders, other.holders)
+}
+
+// String describes the state in a diagram.
+func (s lockState) String() string {
+	text := ""
+	for _, l := range s.holders {
+		verb := "holds"
+		if l.shared {
+			verb = "reads"
+		}
+		text += fmt.Sprintf("%s %s it until %v, ", short(l.id), verb, time.Duration(l.until))
+	}
+	return fmt.Sprintf("%slast token %d", cmp.Or(text, "free, "), s.token)
 }
 
 var lockModel = porcupine.Model{
@@ -110,18 +169,16 @@ var lockModel = porcupine.Model{
 		return ok, next
 	},
 	DescribeOperation: func(input, _ any) string { return input.(operation).String() },
-	DescribeState: func(state any) string {
-		s := state.(lockState)
-		if s.holder == "" {
-			return fmt.Sprintf("free, last token %d", s.token)
-		}
-		return fmt.Sprintf("%s holds it until %v, last token %d", short(s.holder), time.Duration(s.until), s.token)
-	},
+	DescribeState:     func(state any) string { return state.(lockState).String() },
+	Equal:             func(a, b any) bool { return a.(lockState).equal(b.(lockState)) },
 }
 
-// String is the operation for people.
+// String describes the operation in a diagram.
 func (o operation) String() string {
 	text := fmt.Sprintf("%s %s: ", o.do, short(o.id))
+	if o.shared {
+		text = "shared " + text
+	}
 	switch {
 	case !o.known:
 		return text + "unknown"
@@ -135,23 +192,25 @@ func (o operation) String() string {
 	return text + "ok"
 }
 
-// shortest is how soon a TTL may be over: a server's clock may run faster than ours by what a Client's margin allows for.
+// shortest returns the least time in which a TTL may pass, if the server's clock runs as fast as a
+// Client's margin allows.
 func shortest(ttl time.Duration) time.Duration { return ttl - ttl/100 }
 
-// short is the end of an ID: the beginnings of UUIDs that were minted at one time are alike.
+// short returns the end of an ID. UUIDs from the same moment have the same beginning.
 func short(id string) string { return id[max(0, len(id)-6):] }
 
-// historian writes down what several Lockers are asked and answer.
+// historian records the calls of several Lockers.
 type historian struct {
-	t     *trial
-	began time.Time
-	mu    sync.Mutex
-	ops   []porcupine.Operation
+	t       *trial
+	began   time.Time
+	readers bool // two thirds of the requests are shared
+	mu      sync.Mutex
+	ops     []porcupine.Operation
 }
 
 func (h *historian) at(moment time.Time) int64 { return int64(moment.Sub(h.began)) }
 
-// note writes op down, with its outcome, and returns it.
+// note records op with its outcome, and returns it.
 func (h *historian) note(client int, op operation, err error) operation {
 	op.over = h.at(time.Now())
 	gaveUp := errors.Is(err, context.DeadlineExceeded) || errors.Is(err, context.Canceled)
@@ -166,7 +225,8 @@ func (h *historian) note(client int, op operation, err error) operation {
 	return op
 }
 
-// settled says that what a request has left without an answer cannot take effect any more: it is released or withdrawn.
+// settled records that a request was released or withdrawn, so that its calls with an unknown
+// outcome can no longer take effect.
 func (h *historian) settled(id string) {
 	over := h.at(time.Now())
 	h.mu.Lock()
@@ -179,8 +239,11 @@ func (h *historian) settled(id string) {
 	}
 }
 
-// linearizable judges one history. One that cannot be judged in time says nothing, and another is made.
-func linearizable(t *trial) {
+func linearizable(t *trial) { t.linearizable(3, false) }
+
+// linearizable records a history on n keys and verifies it. If the checker times out, it records
+// another.
+func (t *trial) linearizable(n int, readers bool) {
 	const histories = 2
 	clients := make([]locker.Locker, 6)
 	nets := make([]*Network, len(clients))
@@ -188,8 +251,12 @@ func linearizable(t *trial) {
 		clients[i], nets[i] = t.open()
 	}
 	for i := range histories {
-		h := &historian{t: t, began: time.Now()}
-		h.write(clients, nets, []string{t.key(fmt.Sprint("a", i)), t.key(fmt.Sprint("b", i)), t.key(fmt.Sprint("c", i))})
+		h := &historian{t: t, began: time.Now(), readers: readers}
+		keys := make([]string, n)
+		for k := range keys {
+			keys[k] = t.key(fmt.Sprint(i, "/", k))
+		}
+		h.write(clients, nets, keys)
 		if h.judge() {
 			return
 		}
@@ -197,8 +264,8 @@ func linearizable(t *trial) {
 	t.Skipf("not exercised: the linearizability checker timed out on %d histories", histories)
 }
 
-// write lets clients use keys for 4 T, in good order and not. Every other link fails: what is not answered explains much,
-// and would hide what is wrong if it were all.
+// write lets the clients use the keys for four TTLs. Only half of them suffer faults, because too
+// many unknown outcomes could explain any history.
 func (h *historian) write(clients []locker.Locker, nets []*Network, keys []string) {
 	t := h.t
 	working, stop := context.WithTimeout(t.ctx, 4*t.TTL)
@@ -216,7 +283,8 @@ func (h *historian) write(clients []locker.Locker, nets []*Network, keys []strin
 	t.spawned.Wait()
 }
 
-// judge fails the check if the history is not that of locks. It is false if that cannot be told in time.
+// judge fails the check if the history is not linearizable. It returns false if the checker timed
+// out.
 func (h *historian) judge() bool {
 	t := h.t
 	grants := 0
@@ -244,10 +312,11 @@ func (h *historian) judge() bool {
 	return result != porcupine.Unknown
 }
 
-// errEarlier is the outcome of a repeated release that found the lock lost: an earlier one may have released it.
+// errEarlier replaces ErrLost from a repeated Release, because an earlier attempt may have
+// succeeded.
 var errEarlier = errors.New("lost, or released by an earlier try")
 
-// hold makes one try to get the key, and uses and gives up or forgets the lease.
+// hold tries once to acquire the key, and then uses the lease and releases or abandons it.
 func (h *historian) hold(client int, l locker.Locker, key string) {
 	t := h.t
 	call := func(f func(context.Context) error) error {
@@ -256,13 +325,15 @@ func (h *historian) hold(client int, l locker.Locker, key string) {
 		return f(ctx)
 	}
 	req := t.request(key, noWait)
-	op := operation{key: key, id: req.ID, ttl: int64(shortest(req.TTL))}
+	req.Shared = h.readers && rand.N(3) > 0
+	op := operation{key: key, id: req.ID, shared: req.Shared, ttl: int64(shortest(req.TTL))}
 	var lease locker.Lease
 	answer := func(do string, f func(context.Context) error) operation {
 		op := op
 		op.do, op.call = do, h.at(time.Now())
 		err := call(f)
-		// What gives up a lock is repeated until it is answered, as Clients do: what stays open makes a history hard to judge.
+		// Repeat a release until its outcome is known, as a Client does. Unknown outcomes slow the
+		// checker.
 		for givesUp := do == "release" || do == "clean up"; givesUp && !known(err) && sometimes(t.ctx, time.Millisecond, t.TTL/20); {
 			if err = call(f); errors.Is(err, locker.ErrLost) {
 				return h.note(client, op, errEarlier)
@@ -288,7 +359,8 @@ func (h *historian) hold(client int, l locker.Locker, key string) {
 	if !got.known || got.held {
 		return
 	}
-	// Half of the leases are used in good order, the others are forgotten, or extended or released too late.
+	// Half of the leases are used correctly. The others are abandoned, or extended or released too
+	// late.
 	extends, release, least, most := rand.N(3), true, time.Millisecond, t.TTL/8
 	switch rand.N(6) {
 	case 0:

@@ -3,17 +3,20 @@ package checks
 
 import "slices"
 
-// allChecks is the table of the whole suite, in the order of reading.
+// allChecks returns the whole suite.
 func allChecks() []check {
 	return slices.Concat(
-		networkChecks, // first of all, that the faults are real
+		networkChecks,
 		contractChecks,
 		interleaveChecks,
 		parameterChecks,
 		cleanupChecks,
+		interruptionChecks,
+		batchChecks,
 		exclusionChecks,
 		expiryChecks,
 		clockChecks,
+		serverClockChecks,
 		lossChecks,
 		workChecks,
 		restartChecks,
@@ -24,9 +27,12 @@ func allChecks() []check {
 		fencingChecks,
 		waitingChecks,
 		waitedChecks,
+		readerChecks,
 		outageChecks,
 		operatorChecks,
+		recordChecks,
 		hygieneChecks,
+		loadChecks,
 	)
 }
 

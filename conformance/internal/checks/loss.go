@@ -70,13 +70,13 @@ func lostBeforeFreed(t *trial) {
 		client, _, net := t.spied()
 		lose := func(key string) (lock *watched, granted time.Time) {
 			lock = t.hold(client, t.key(key))
-			t.pass(t.TTL/3 + rand.N(t.TTL/3)) // until any phase of the heartbeat
+			t.pass(t.TTL/3 + rand.N(t.TTL/3)) // a random point in the renewal cycle
 			net.Cut()
 			_, granted = t.takeOver(observer, lock, time.Now().Add(t.freed()))
 			return lock, granted
 		}
-		t.knew(lose(fmt.Sprintf("%d/asks", i)))
-		net.Heal() // and now it must be as good as new
+		t.reportedLost(lose(fmt.Sprintf("%d/asks", i)))
+		net.Heal() // the Client must now work as before
 		late[i] = t.expired(lose(fmt.Sprintf("%d/waits for cancellation", i)))
 	})
 	t.inTime(late)
@@ -88,7 +88,7 @@ func hang(t *trial) {
 	t.parallel(len(late), func(i int) {
 		client, spy, net := t.spied()
 		lock := t.hold(client, t.key(strconv.Itoa(i)))
-		t.pass(t.TTL/3 + rand.N(t.TTL/3)) // until any phase of the heartbeat
+		t.pass(t.TTL/3 + rand.N(t.TTL/3)) // a random point in the renewal cycle
 		net.Hang()
 		tries := spy.tries.Load()
 		_, granted := t.takeOver(observer, lock, time.Now().Add(t.freed()))
@@ -100,12 +100,12 @@ func hang(t *trial) {
 	t.inTime(late)
 }
 
-// eviction is a way in which a holder loses its lock before the TTL is over.
+// eviction is a way to lose a lock before it expires.
 type eviction struct {
 	name      string
-	reset     bool // by a reset of its link, and not by the server
-	cut       bool // the link is down
-	staysFree bool // nobody takes the key before the holder is told
+	reset     bool // reset the connections instead of calling Harness.Expire
+	cut       bool // the holder is partitioned
+	staysFree bool // nobody takes the key before the holder notices
 }
 
 func evicted(t *trial) {
@@ -114,7 +114,7 @@ func evicted(t *trial) {
 
 func evictedByReset(t *trial) {
 	if t.caps.EarlyFree&locker.EarlyFreeDisconnect == 0 {
-		t.Skipf("Capabilities.EarlyFree does not include disconnect")
+		t.Skipf("a disconnect does not free the backend's locks")
 	}
 	l, net := t.open()
 	observer, _ := t.open()
@@ -138,7 +138,7 @@ func (t *trial) evict(evictions ...eviction) {
 		e := evictions[i]
 		client, spy, net := t.spied()
 		lock := t.hold(client, t.key(e.name))
-		t.pass(t.TTL/3 + rand.N(t.TTL/3)) // until any phase of the heartbeat
+		t.pass(t.TTL/3 + rand.N(t.TTL/3)) // a random point in the renewal cycle
 		if e.cut {
 			net.Cut()
 		}
@@ -150,7 +150,7 @@ func (t *trial) evict(evictions ...eviction) {
 
 		told := time.Now().Add(t.soon())
 		if !t.caps.ReportsLoss {
-			told = told.Add(t.TTL / 3) // at the next heartbeat
+			told = told.Add(t.TTL / 3) // at the next renewal
 		}
 		mustBeTold := func() {
 			var reason locker.Reason
@@ -158,7 +158,7 @@ func (t *trial) evict(evictions ...eviction) {
 			switch {
 			case e.cut:
 				reason, reasons = t.endsAtDeadline(lock), []locker.Reason{locker.ReasonExpired}
-			case e.reset: // it may be heard of when the link is used next, and known on another one
+			case e.reset: // the holder may need a request to notice, and a new connection to confirm
 				reason, reasons = t.endsBy(lock, lock.Deadline().Add(t.slack)), append(reasons, locker.ReasonExpired)
 			default:
 				reason = t.endsBy(lock, told)
@@ -182,7 +182,7 @@ func (t *trial) evict(evictions ...eviction) {
 				e.name, err)
 		}
 		t.release(observer, next)
-		t.pass(t.TTL / 2) // longer than a heartbeat
+		t.pass(t.TTL / 2) // longer than a renewal interval
 		t.mustBeFree(observer, lock.Key())
 	})
 }
@@ -225,7 +225,7 @@ func quietAfterRelease(t *trial) {
 	})
 }
 
-// quiet compares the link of a holder that has released with the link of another that did so long before.
+// quiet compares the traffic of a client that has just released a lock with that of an idle one.
 func (t *trial) quiet(observer locker.Locker) {
 	busy, spy, net := t.spied()
 	idle, _, idleNet := t.spied()
@@ -240,9 +240,9 @@ func (t *trial) quiet(observer locker.Locker) {
 	}
 
 	tries, naming := spy.tries.Load(), net.Naming(key)
-	t.pass(t.soon()) // some transports have a word to say to each other when they have carried something
+	t.pass(t.soon()) // lets the transport send its acknowledgments
 	before, idleBefore := net.Stats(), idleNet.Stats()
-	t.pass(t.TTL) // three heartbeats
+	t.pass(t.TTL) // three renewal intervals
 	after, idleAfter := net.Stats(), idleNet.Stats()
 	if n := naming(); n > 0 {
 		t.Errorf(Liveness, "%d requests mentioned the key after its release", n)
@@ -250,15 +250,17 @@ func (t *trial) quiet(observer locker.Locker) {
 	if n := spy.tries.Load() - tries; n > 0 {
 		t.Errorf(Hygiene, "%d renewals after the release", n)
 	}
-	// One more than the other, for they are not in step.
-	if n, most := after.Requests-before.Requests, idleAfter.Requests-idleBefore.Requests+1; n > most {
+	// Each connection may send keepalives, and one more than the other client's, which are out of step.
+	keepalives := (idleAfter.Requests-idleBefore.Requests)/int64(max(1, idleAfter.Open)) + 1
+	most := max(idleAfter.Requests-idleBefore.Requests+1, keepalives*int64(after.Open))
+	if n := after.Requests - before.Requests; n > most {
 		t.Errorf(Liveness, "%d requests (%d bytes) after the release, want the %d of an idle Locker",
 			n, after.BytesUp-before.BytesUp, most)
 	}
 	t.mustBeFree(observer, key)
 }
 
-// releaseRacesHeartbeat releases 500 times at about the moment of a heartbeat.
+// releaseRacesHeartbeat releases 500 locks just as their renewal is due.
 func (t *trial) releaseRacesHeartbeat(observer locker.Locker) {
 	const every = 10 * time.Millisecond
 	client, spy, _ := t.spied(locker.WithHeartbeat(every))
@@ -266,7 +268,7 @@ func (t *trial) releaseRacesHeartbeat(observer locker.Locker) {
 	t.parallel(len(keys), func(i int) {
 		keys[i] = t.key("race/" + strconv.Itoa(i))
 		for range 50 {
-			lock := t.hold(client, keys[i]) // and so the one before has left nothing
+			lock := t.hold(client, keys[i]) // fails if the previous round left the key held
 			t.pass(every - time.Millisecond + rand.N(2*time.Millisecond))
 			if err := lock.Release(t.ctx); err != nil {
 				t.Errorf(Liveness, "a release that races with the heartbeat: %v", err)
@@ -291,7 +293,7 @@ func releaseWhileDown(t *trial) {
 	client, spy, net := t.spied(locker.WithReleaseTimeout(timeout))
 	observer, _ := t.open()
 	lock := t.hold(client, t.key(""))
-	t.pass(t.TTL/3 + rand.N(t.TTL/3)) // until any phase of the heartbeat
+	t.pass(t.TTL/3 + rand.N(t.TTL/3)) // a random point in the renewal cycle
 	net.Cut()
 	began := time.Now()
 	err := lock.Release(t.ctx)
@@ -324,17 +326,17 @@ func locksAreNotForgotten(t *trial) {
 	net.Cut()
 	cut := time.Now()
 	leases := make([]locker.Lease, len(locks))
-	t.parallel(len(locks), func(i int) { // in the order of their deadlines, or nearly so
+	t.parallel(len(locks), func(i int) { // roughly in the order of their deadlines
 		lease, granted := t.takeOver(observer, locks[i], cut.Add(t.freed()), ttl(4*t.TTL))
-		t.knew(locks[i], granted)
-		// How late it may be is for other checks: here are many timers, and each must fire.
+		t.reportedLost(locks[i], granted)
+		// Other checks measure promptness. This one verifies that every timer fires.
 		t.endsBy(locks[i], granted.Add(t.TTL))
 		leases[i] = lease
 	})
 
 	t.pass(time.Until(cut.Add(2 * t.TTL)))
 	net.Heal()
-	t.pass(t.TTL / 3) // what the Client had sent for its locks arrives
+	t.pass(t.TTL / 3) // the Client's delayed requests arrive
 	t.parallel(len(locks), func(i int) {
 		if err := locks[i].Err(); !errors.Is(err, locker.ErrLost) {
 			t.Errorf(ifSucceeded(err, Exclusion),

@@ -12,8 +12,7 @@ import (
 	"github.com/locker/locker"
 )
 
-// attempts is how often a check swallows a reply: it may catch one to a request that the Locker has made of its own
-// accord.
+// attempts is how many replies a check drops, because some may belong to keepalives.
 const attempts = 5
 
 func heldIsKnown(t *trial) {
@@ -53,7 +52,7 @@ func ambiguousAcquire(t *trial) {
 		}
 	}
 
-	// On the Locker the request may be made again, which is not granted twice, and is then withdrawn.
+	// With a Locker, the caller may repeat the request and then withdraw it.
 	l, net := t.open()
 	for i := range attempts {
 		req := t.request(t.key(fmt.Sprint("locker ", i)), noWait, ttl(long))
@@ -166,7 +165,7 @@ func acquireIsIdempotent(t *trial) {
 		released := t.request(t.key(name+", released"), ask, ttl(long))
 		lease := t.acquireTwice(l, released)
 		t.mustBeHeld(observer, released.Key)
-		t.release(l, lease) // once
+		t.release(l, lease) // one Release must be enough
 		t.staysOver(l, observer, released)
 
 		withdrawn := t.request(t.key(name+", withdrawn"), ask, ttl(long))
@@ -187,7 +186,8 @@ func acquireIsIdempotent(t *trial) {
 	})
 }
 
-// acquireTwice makes a request, which must be granted, and makes it again a little later. It returns the second answer.
+// acquireTwice acquires a free key, repeats the request a little later, and returns the second
+// lease.
 func (t *trial) acquireTwice(l locker.Locker, req locker.Request) locker.Lease {
 	first, err := l.Acquire(t.ctx, req)
 	if err != nil {
@@ -206,7 +206,8 @@ func (t *trial) acquireTwice(l locker.Locker, req locker.Request) locker.Lease {
 	return second
 }
 
-// staysOver fails the check if a request that was released or withdrawn is granted or queued when it is made again.
+// staysOver verifies that a released or withdrawn request is neither granted nor queued when it is
+// repeated.
 func (t *trial) staysOver(l, observer locker.Locker, req locker.Request) {
 	again := func(key string) {
 		ctx, cancel := t.timeout(t.TTL/4 + t.slack)
@@ -285,7 +286,7 @@ func releaseIsIdempotent(t *trial) {
 			}
 		}
 	}
-	var both sync.WaitGroup // as client libraries repeat: when the first is on its way still
+	var both sync.WaitGroup // a driver may retry while the first request is in flight
 	for range 2 {
 		both.Go(func() { repeat(lease) })
 	}
@@ -296,7 +297,7 @@ func releaseIsIdempotent(t *trial) {
 	repeat(locker.Lease{Key: lease.Key, ID: lease.ID})
 	t.undisturbed(other, successor)
 
-	// The clean-up of a request that was never made, and of one that was refused.
+	// Withdraw a request that was never sent, and one that was refused.
 	req := t.request(t.key("clean-up"), noWait)
 	repeat(locker.Lease{Key: req.Key, ID: req.ID})
 	successor = t.acquire(other, req.Key, ttl(long))
@@ -310,7 +311,7 @@ func releaseIsIdempotent(t *trial) {
 }
 
 func releaseLostInBlip(t *trial) {
-	resets := []bool{false, true} // the request arrives late, or never
+	resets := []bool{false, true} // the request arrives late, or is lost
 	if t.caps.EarlyFree&locker.EarlyFreeDisconnect != 0 {
 		resets = resets[:1]
 	}

@@ -28,11 +28,13 @@ func TestHiddenOutageIsReported(t *testing.T) {
 	for want, l := range map[Outcome]faultyLocker{Passed: {}, Skipped: {client: always(hidesOutages)}} {
 		t.Run(want.String(), func(t *testing.T) {
 			t.Parallel()
-			r := newTestSuite(t, l.harness(t)).run(t.Context(), checksNamed(t, "wait-ends-in-outage")[0])
-			summary := Summarize([]Result{r})
-			if r.Outcome != want || strings.Contains(summary, "ErrUnavailable") != (want == Skipped) {
-				t.Errorf("want %v, got %v\n%s", want, r, summary)
-			}
+			onFakeClock(t, func(t *testing.T) {
+				r := newTestSuite(t, l.harness(t)).run(t.Context(), checksNamed(t, "wait-ends-in-outage")[0])
+				summary := Summarize([]Result{r})
+				if r.Outcome != want || strings.Contains(summary, "ErrUnavailable") != (want == Skipped) {
+					t.Errorf("want %v, got %v\n%s", want, r, summary)
+				}
+			})
 		})
 	}
 }

@@ -2,6 +2,7 @@ package checks
 
 import (
 	"fmt"
+	"strings"
 	"time"
 
 	"github.com/locker/locker"
@@ -16,9 +17,14 @@ var parameterChecks = []check{{
 	clause: "A grant belongs to its request ID. Contenders with the same Holder exclude each other.",
 	run:    identicalLabels,
 }, {
+	name:   "similar-ids",
+	clause: "Request IDs that differ in any byte are different owners, and every valid ID works.",
+	run:    similarIDs,
+}, {
 	name:       "long-leases",
 	clause:     "Nobody else gets the key before Start + TTL, even with the default TTL or a longer one.",
 	background: true,
+	soaks:      true,
 	run:        longLeases,
 }}
 
@@ -43,42 +49,95 @@ func identicalLabels(t *trial) {
 	}
 }
 
-// longLeases holds leases without renewing them while the other checks run, and for at least the
-// default TTL.
-func longLeases(t *trial) {
-	holder, observer := t.contender("the holder"), t.contender("the observer")
-	deadline := time.Now().Add(t.watchdog() * 4 / 5)
-	var ledgers []*ledger
-	for _, d := range []time.Duration{defaultTTL, time.Minute, 10 * time.Minute} {
-		for _, extended := range []bool{false, true} {
-			l := t.ledger(fmt.Sprintf("A lease of %v", d))
-			defer l.release(holder)
-			if err := l.acquire(t.ctx, holder, l.request(d)); err != nil {
-				t.Logf("a TTL of %v was not checked: %v", d, err) // a backend may refuse it
-				break
+func similarIDs(t *trial) {
+	first, second := t.contender("the holder"), t.contender("the rival")
+	suffixes := [][2]string{
+		{"0123456789abcdef0123456a", "0123456789abcdef0123456b"}, // IDs of the greatest length
+		{"id", "ID"},
+		{"id", "id2"},
+		{"id2", "id"},
+		{"id", "i_"},
+		{"id", "i*"},
+		{"id|1:1", "id"},
+		{punctuation[:16], punctuation[:15]},
+		{punctuation[16:], punctuation[17:]},
+	}
+	for _, suffix := range suffixes {
+		l, prefix := t.ledger(fmt.Sprintf("IDs that end in %q", suffix)), word(12)
+		req, rival := l.request(long), l.request(long)
+		req.ID, rival.ID = prefix+suffix[0], prefix+suffix[1]
+		for range 2 { // the second Acquire must recognize the stored ID
+			if err := l.acquire(t.ctx, first, req); err != nil {
+				t.Fatalf(Liveness, "Acquire of %q with the ID %q: %v", req.Key, req.ID, err)
 			}
-			if extended {
-				l.confirm(holder)
-			}
-			ledgers = append(ledgers, l)
+		}
+		_ = l.acquire(t.ctx, second, rival) // the ledger reports a success
+		l.discard(second, locker.Lease{Key: rival.Key, ID: rival.ID})
+		l.probe(second)
+		l.confirm(first)
+		l.release(first)
+		if t.failed() {
+			return
 		}
 	}
+
+	// A backend may refuse a label that its server cannot store, but must not damage the record.
+	l := t.ledger("A label with a NUL byte and separators")
+	req := l.request(long)
+	req.Holder = "a\x00" + strings.Repeat("|0,0:0;0 0\t0\n0", 2)
+	if l.acquire(t.ctx, first, req) == nil {
+		l.probe(second)
+		l.confirm(first)
+		l.release(first)
+	}
+}
+
+// longLeases holds leases without renewing them while the other checks run, and for at least the
+// default TTL and Harness.Soak.
+func longLeases(t *trial) {
+	holder, observer := t.contender("the holder"), t.contender("the observer")
+	least := max(defaultTTL, t.Soak)
+	deadline := time.Now().Add(t.watchdog()*4/5 + t.Soak)
+	longest := min(max(10*time.Minute, 2*t.Soak), locker.MaxTTL)
+	var ledgers []*ledger
+	hold := func(d time.Duration) *ledger {
+		l := t.ledger(fmt.Sprintf("A lease of %v", d))
+		t.cleanup(func() { l.release(holder) })
+		if err := l.acquire(t.ctx, holder, l.request(d)); err != nil {
+			t.Logf("a TTL of %v was not checked: %v", d, err) // a backend may refuse it
+		}
+		return l
+	}
+	for _, d := range []time.Duration{defaultTTL, time.Minute, longest} {
+		extended := hold(d)
+		extended.confirm(holder)
+		ledgers = append(ledgers, hold(d), extended)
+	}
+	// These keys are left alone until the end, in case the server drops only idle records.
+	idle, released := hold(longest), hold(defaultTTL)
+	released.release(holder)
+
 	began := time.Now()
 	var watched time.Duration // the greatest age at which a lease was seen held
-	for len(ledgers) > 0 && !t.failed() && time.Now().Before(deadline) {
+	for done := false; !done && !t.failed(); {
+		if age := time.Since(began); age < least {
+			t.pass(min(time.Second, least-age))
+		} else {
+			t.wait(t.check.othersDone, time.Second)
+		}
+		done = time.Since(began) >= least && t.wait(t.check.othersDone, 0) || time.Now().After(deadline)
 		for _, l := range ledgers {
 			if lease, _ := l.claim(holder); remaining(lease) > 0 && l.probe(observer) {
 				watched = time.Since(began)
 			}
 		}
-		if time.Since(began) < defaultTTL {
-			t.pass(time.Second)
-		} else if t.wait(t.check.othersDone, time.Second) {
-			break
-		}
 	}
+	idle.probe(observer)
+	released.probe(observer) // its token must still increase
 	if watched == 0 {
 		t.Skipf("not exercised: no lease of %v or longer was seen held", defaultTTL)
 	}
-	t.Logf("watched %d leases for up to %v", len(ledgers), watched.Round(time.Second))
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	t.findings.watched = watched
 }

@@ -36,7 +36,7 @@ func processPause(t *trial) {
 	holder.stop()
 	t.journal.fault(0, "the holder's process is paused")
 	stopped := time.Now()
-	holder.send(command{Do: "err", Key: key}) // the first that it reads when it goes on
+	holder.send(command{Do: "err", Key: key}) // the first command that it reads after the pause
 	for time.Since(stopped) < t.TTL/2-t.slack {
 		t.mustBeHeld(observer, key)
 		t.pass(t.TTL / 20)
@@ -66,20 +66,20 @@ func processPause(t *trial) {
 	t.release(observer, next)
 }
 
-// sleeper is a Locker on a machine that can be suspended: then its boot clock goes on and its monotonic one does not.
+// sleeper simulates a suspend of the machine, which advances the boot clock but not the monotonic
+// clock.
 type sleeper struct {
 	locker.Locker
 	system clock.Clock
 	slept  atomic.Int64
 }
 
-// Clock is looked for by a Client.
+// Clock replaces the clock of a Client.
 func (s *sleeper) Clock() clock.Clock { return s }
 
-// Unwrap is the Locker without the machine.
 func (s *sleeper) Unwrap() locker.Locker { return s.Locker }
 
-// Now is a look at both clocks.
+// Now reads both clocks.
 func (s *sleeper) Now() clock.Reading {
 	r := s.system.Now()
 	r.Boot += time.Duration(s.slept.Load())
@@ -118,7 +118,7 @@ func suspend(t *trial) {
 		}
 	}
 
-	// Times that carry a monotonic reading are compared by it: the wall clock may step by an hour.
+	// Only times with a monotonic reading are immune to a step of the wall clock.
 	lease := t.acquire(machine, t.key("lease"))
 	lock = t.hold(client, t.key("wall"))
 	for what, at := range map[string]time.Time{"Lease.Start": lease.Start, "Lock.Deadline": lock.Deadline()} {

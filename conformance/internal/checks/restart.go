@@ -1,6 +1,7 @@
 package checks
 
 import (
+	"context"
 	"errors"
 	"time"
 
@@ -12,32 +13,39 @@ var restartChecks = []check{
 		name: "server-pause",
 		clause: "A lock survives a short server pause. In a long one, it is reported lost before " +
 			"another client can acquire it.",
-		needs: needPause,
-		alone: true, // the pause leaves only a third of the TTL for a renewal
-		hurts: true,
-		run:   serverPause,
+		needs:      needPause,
+		alone:      true, // the pause leaves only a third of the TTL for a renewal
+		disruptive: true,
+		run:        serverPause,
 	},
 	{
 		name: "restart",
 		clause: "Locks survive a server crash unless the backend declares EarlyFreeRestart. With " +
 			"FencingCrash, tokens keep increasing.",
-		needs: needCrash,
-		hurts: true,
-		run:   restart,
+		needs:      needCrash,
+		disruptive: true,
+		run:        restart,
+	},
+	{
+		name: "durability",
+		clause: "Every grant and renewal that the server has confirmed survives a crash or a restart, " +
+			"unless the backend declares EarlyFreeRestart.",
+		disruptive: true,
+		run:        durability,
 	},
 	{
 		name: "restart-without-data",
-		clause: "If the server loses its data, locks are reported lost by their deadline. With " +
-			"FencingCrash, tokens keep increasing.",
-		needs: needWipe,
-		hurts: true,
-		run:   restartWithoutData,
+		clause: "If the server loses its data, locks are reported lost by their deadline, and an old " +
+			"lease cannot be renewed over a new one. With FencingCrash, tokens keep increasing.",
+		needs:      needWipe,
+		disruptive: true,
+		run:        restartWithoutData,
 	},
 }
 
 func serverPause(t *trial) {
 	pause := func(d time.Duration) {
-		t.outside("Server.Pause", t.Server.Pause)
+		t.disrupt(serverStall, "Server.Pause", t.Server.Pause)
 		t.pass(d)
 		t.outside("Server.Resume", t.Server.Resume)
 	}
@@ -63,7 +71,7 @@ func restart(t *trial) {
 	l, _ := t.open()
 	lease := t.acquire(l, t.key("forgotten or not"), ttl(long))
 	began := time.Now()
-	t.outside("Server.Crash", t.Server.Crash)
+	t.disrupt(serverRestart, "Server.Crash", t.Server.Crash)
 	down := time.Since(began)
 	t.notTakenBack(l, lease)
 
@@ -91,37 +99,122 @@ func restart(t *trial) {
 	t.grows(lock)
 }
 
-// notTakenBack looks whether a server that was restarted still knows a lease. If not, no Extend takes the lock back.
+// notTakenBack verifies that a lease which a restarted server has lost cannot be extended.
 func (t *trial) notTakenBack(l locker.Locker, lease locker.Lease) {
 	other, _ := t.open()
 	next, err := locker.Lease{}, error(nil)
 	_ = t.answered(func() error { next, err = other.Acquire(t.ctx, t.request(lease.Key, noWait)); return err })
 	if err != nil {
-		return // it does; or the server is not ready before the lease is over
+		return // the lease has survived
 	}
 	if next.Token <= lease.Token && t.caps.Fencing >= locker.FencingCrash {
-		t.Errorf(Fencing, "token %d is not greater than token %d, although Capabilities.Fencing is %q",
-			next.Token, lease.Token, t.caps.Fencing)
+		t.Errorf(Fencing, "token %d is not greater than token %d, although the backend declares that "+
+			"tokens survive a %v", next.Token, lease.Token, t.caps.Fencing)
 	}
-	t.release(other, next)
-	if err := t.answered(func() error { _, err := l.Extend(t.ctx, lease); return err }); !errors.Is(err, locker.ErrLost) {
-		t.Errorf(ifSucceeded(err, Exclusion),
-			"Extend returned %v after the restarted server granted the key to another client",
-			err)
-	}
+	t.staysSuperseded(l, []locker.Lease{lease}, other, next)
 	t.mustBeFree(other, lease.Key)
 }
 
+// staysSuperseded verifies that the old copies of a lease, which the server has lost, cannot be
+// extended while other holds next or after it has released it. The new holder keeps renewing, so
+// that a server whose version numbers have started again passes through the old ones.
+func (t *trial) staysSuperseded(l locker.Locker, old []locker.Lease, other locker.Locker, next locker.Lease) {
+	const renewals = 10
+	extendOld := func() {
+		for _, lease := range old {
+			err := t.answered(func() error { _, err := l.Extend(t.ctx, lease); return err })
+			if !errors.Is(err, locker.ErrLost) {
+				t.Fatalf(ifSucceeded(err, Exclusion), "Extend of a lost lease returned %v after the restarted "+
+					"server had granted %q to another client: do its versions repeat?", err, lease.Key)
+			}
+		}
+	}
+	for range renewals {
+		extendOld()
+		next = t.extend(other, next)
+	}
+	t.release(other, next)
+	extendOld()
+}
+
+func durability(t *trial) {
+	switch {
+	case t.caps.EarlyFree&(locker.EarlyFreeRestart|locker.EarlyFreeDisconnect) != 0:
+		t.Skipf("the backend declares that a restart frees locks")
+	case t.Server.Crash != nil:
+		t.survivesRestart("Server.Crash", t.Server.Crash)
+	case t.Server.Restart != nil:
+		t.lacks("Server.Crash")
+		t.survivesRestart("Server.Restart", t.Server.Restart)
+	default:
+		t.lacks("Server.Crash")
+		t.Skipf("needs Harness.Server.Crash")
+	}
+}
+
+// survivesRestart makes each kind of write just before a restart, and looks for it afterwards.
+func (t *trial) survivesRestart(field string, restart func(context.Context) error) {
+	l, _ := t.open()
+	t.release(l, t.acquire(l, t.key("reused"), ttl(long)))
+	renewed := []locker.Lease{t.acquire(l, t.key("renewed")), t.acquire(l, t.key("renewed, long"), ttl(long))}
+	t.pass(t.TTL / 2)
+	for i := range renewed {
+		renewed[i] = t.extend(l, renewed[i])
+	}
+	granted := []locker.Lease{t.acquire(l, t.key("new"), ttl(long)), t.acquire(l, t.key("reused"), ttl(long))}
+	t.disrupt(serverRestart, field, restart)
+
+	observer, _ := t.open()
+	t.release(observer, t.acquireAgain(observer, t.key("ready")))
+	for _, lease := range append(granted, renewed...) {
+		next, held := t.try(observer, lease.Key)
+		if left := remaining(lease); !held && left > 0 {
+			t.Errorf(Exclusion, "after %s, another client acquired %q while its lease was valid for %v: "+
+				"the server lost a confirmed write", field, lease.Key, left.Round(time.Millisecond))
+		}
+		if !held {
+			t.release(observer, next)
+		}
+	}
+	// A slow restart outlasts the short lease, so look at the remaining time of the long one too.
+	left := t.inspect(observer, renewed[1].Key).Remaining
+	if missing := remaining(renewed[1]) - left; left > 0 && missing > t.TTL/4+t.caps.Granularity {
+		t.Errorf(Exclusion, "after %s, %q expires %v before its lease: the server lost a confirmed renewal",
+			field, renewed[1].Key, missing.Round(time.Millisecond))
+	}
+	for lease := renewed[0]; remaining(lease) > 0 && !t.failed(); t.pass(t.TTL / 10) {
+		held := t.isHeld(observer, lease.Key)
+		if left := remaining(lease); !held && left > 0 && !t.excused(violation{class: Exclusion}) {
+			t.Errorf(Exclusion, "after %s, another client acquired %q while its lease was valid for %v: "+
+				"the server lost a confirmed renewal", field, lease.Key, left.Round(time.Millisecond))
+		}
+	}
+	for _, lease := range append(granted, renewed[1]) {
+		_ = t.answered(func() error { return l.Release(t.ctx, lease) })
+	}
+}
+
+// restartWithoutData wipes the server twice. A server that counts its writes then gives the same
+// versions to the leases before and after the second wipe.
 func restartWithoutData(t *trial) {
-	client, _, _ := t.spied()
+	t.disrupt(serverWipe, "Server.Wipe", t.Server.Wipe)
+	l, _ := t.open()
+	old := []locker.Lease{t.acquireAgain(l, t.key("stale"), ttl(long))}
+	for i := range 2 {
+		old = append(old, t.extend(l, old[i]))
+	}
+	client, _ := t.client()
 	lock := t.hold(client, t.key(""))
-	t.outside("Server.Wipe", t.Server.Wipe)
-	t.endsAtDeadline(lock)
+	t.disrupt(serverWipe, "Server.Wipe", t.Server.Wipe)
+	t.spawn(func() { t.endsAtDeadline(lock) })
+	other, _ := t.open()
+	t.staysSuperseded(l, old, other, t.acquireAgain(other, old[0].Key, ttl(long)))
+	t.spawned.Wait()
 	t.grows(lock)
 }
 
-// grows acquires the key of a lock that has ended, from a server that may have forgotten it. What a server demands
-// after a restart before it grants anything may take its time; the watchdog bounds it.
+// grows acquires the key of a lock that ended in a restart, and compares the tokens. The server may
+// refuse grants for a while after it starts, so only the watchdog limits the wait.
 func (t *trial) grows(lock *watched) {
 	again, _ := t.client()
 	next, err := again.Acquire(t.ctx, lock.Key())
@@ -129,8 +222,8 @@ func (t *trial) grows(lock *watched) {
 		t.Fatalf(Liveness, "acquire after a restart: %v", err)
 	}
 	if t.caps.Fencing >= locker.FencingCrash && next.Token() <= lock.Token() {
-		t.Errorf(Fencing, "token %d is not greater than token %d, although Capabilities.Fencing is %q",
-			next.Token(), lock.Token(), t.caps.Fencing)
+		t.Errorf(Fencing, "token %d is not greater than token %d, although the backend declares that "+
+			"tokens survive a %v", next.Token(), lock.Token(), t.caps.Fencing)
 	}
 	if err := next.Release(t.ctx); err != nil {
 		t.Errorf(Liveness, "release after a restart: %v", err)

@@ -29,16 +29,22 @@ type Result struct {
 	Outcome              Outcome
 	Class                Class
 	Seen, Needs          string
-	Took                 time.Duration
+	Took, Watched        time.Duration
 	Retries              int
+	Warning              string
 
-	firstFailure string
+	firstFailure string // with its source lines
+	firstMessage string
 	timing       bool // the check failed in a way that a stalled machine can cause
 }
 
 // String formats the result for a test log.
 func (r Result) String() string {
 	seen := strings.ReplaceAll(strings.TrimRight(r.Seen, "\n"), "\n", "\n\t")
+	if r.Warning != "" {
+		return fmt.Sprintf("%s passed with a warning (Harness.StrictLoad makes it a failure)\n\tclause: %s\n\tseen:   %s",
+			r.Name, r.Clause, seen)
+	}
 	if r.Outcome != Failed {
 		return fmt.Sprintf("%s %v: %s", r.Name, r.Outcome, seen)
 	}
@@ -49,12 +55,17 @@ func (r Result) String() string {
 // Summarize gives the verdict, the failed checks by class, and what was not checked.
 func Summarize(results []Result) string {
 	var worst Class
-	var retried []string
+	var watched time.Duration
+	var retried, warnings []string
 	failed := make(map[Class][]string)
 	unchecked := make(map[string][]string) // by reason
 	for _, r := range results {
+		watched = max(watched, r.Watched)
 		if r.Retries > 0 {
 			retried = append(retried, r.Name)
+		}
+		if r.Warning != "" {
+			warnings = append(warnings, fmt.Sprintf("Warning: %s: %s", r.Name, r.Warning))
 		}
 		switch {
 		case r.Outcome == Failed:
@@ -77,6 +88,12 @@ func Summarize(results []Result) string {
 		if names := failed[class]; len(names) > 0 {
 			lines = append(lines, fmt.Sprintf("  %v: %s", class, listNames(names)))
 		}
+	}
+	slices.Sort(warnings)
+	lines = append(lines, warnings...)
+	if watched > 0 {
+		lines = append(lines, fmt.Sprintf("Leases were watched for %v. Only a longer soak finds a server that "+
+			"drops records later.", watched.Round(time.Second)))
 	}
 	if len(retried) > 0 {
 		lines = append(lines, "Repeated after a stall or a clock change: "+listNames(retried))

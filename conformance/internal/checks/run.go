@@ -9,7 +9,7 @@ import (
 	"sync"
 )
 
-// TestingT is what Run needs of a *testing.T.
+// TestingT is the part of *testing.T that Run uses.
 type TestingT[T any] interface {
 	Run(name string, test func(T)) bool
 	Context() context.Context
@@ -20,8 +20,7 @@ type TestingT[T any] interface {
 	Fatal(args ...any)
 }
 
-// Run runs every check as a subtest of t, which is a *testing.T: TestConformance/exclusive. Its type is a parameter so
-// that programs which call Check do not link package testing.
+// Run implements conformance.Run.
 func Run[T TestingT[T]](t T, h Harness) {
 	t.Helper()
 	s, err := newSuite(t.Context(), h)
@@ -71,7 +70,7 @@ func runChecksAsTests[T TestingT[T]](t T, s *suite, checks []check) {
 		defer working.Unlock()
 		work(checks, s.AtOnce, run)
 	}()
-	hurt(checks, run)
+	disrupt(checks, run)
 }
 
 // repeatsVar names a file that collects the results of repeated checks. Without -v, go test would
@@ -91,7 +90,8 @@ func logRepeat(backend string, r Result) error {
 	return errors.Join(err, f.Close())
 }
 
-// working is held by the one suite of this test program that keeps the processors busy. Others may hurt their servers meanwhile.
+// working lets one suite in a test binary use the CPUs at a time. Others may meanwhile run their
+// disruptive checks, which mostly wait.
 var working sync.Mutex
 
 // Check implements conformance.Check.

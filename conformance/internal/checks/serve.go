@@ -17,21 +17,19 @@ import (
 type command struct {
 	Do  string        // "acquire", "extend", "err", "release"
 	Key string        // of the lock
-	TTL time.Duration `json:",omitempty"` // of an acquire
+	TTL time.Duration `json:",omitempty"` // for "acquire"
 }
 
-// answer is the line that the child writes back.
+// answer is the child's reply to a command.
 type answer struct {
-	Error    string    `json:",omitempty"` // what the call returned; for "err": what Lock.Err says
+	Error    string    `json:",omitempty"` // the call's error; for "err", Lock.Err
 	Lost     bool      `json:",omitempty"` // the error matches ErrLost
 	Held     bool      `json:",omitempty"` // the error matches ErrHeld
 	Token    uint64    `json:",omitempty"`
 	Deadline time.Time `json:",omitzero"` // of the lock after the call
 }
 
-// Serve is the main function of the process that Harness.Process starts. It obeys the commands on standard input, with
-// a Client over the Locker that open makes, and answers on standard output, until its input ends. Like any process it
-// can then be killed or stopped while it holds locks. open is the harness's.
+// Serve implements conformance.Serve.
 func Serve(ctx context.Context, open func(context.Context, *Network) (locker.Locker, error)) error {
 	return serve(ctx, open, os.Stdin, os.Stdout)
 }
@@ -59,14 +57,14 @@ func serve(ctx context.Context, open func(context.Context, *Network) (locker.Loc
 		} else if err != nil {
 			return fmt.Errorf("conformance: the child process received an invalid command: %w", err)
 		}
-		if err := answers.Encode(obey(ctx, client, locks, c)); err != nil {
+		if err := answers.Encode(execute(ctx, client, locks, c)); err != nil {
 			return fmt.Errorf("conformance: the child process cannot reply: %w", err)
 		}
 	}
 }
 
-// obey does what one command says.
-func obey(ctx context.Context, client *locker.Client, locks map[string]*locker.Lock, c command) answer {
+// execute executes one command.
+func execute(ctx context.Context, client *locker.Client, locks map[string]*locker.Lock, c command) answer {
 	lock, err := locks[c.Key], error(nil)
 	switch {
 	case c.Do == "acquire":

@@ -14,7 +14,7 @@ import (
 	"github.com/locker/locker/membackend"
 )
 
-// TestServeAsChild is no test: it is the child process of the tests below.
+// TestServeAsChild is not a test. It is the child process of the tests below.
 func TestServeAsChild(t *testing.T) {
 	if os.Getenv("LOCKER_CONFORMANCE_CHILD") == "" {
 		t.Skip("runs as a child process of other tests")
@@ -24,7 +24,7 @@ func TestServeAsChild(t *testing.T) {
 	}
 }
 
-// withChild is a harness with a Process whose locks are its own.
+// withChild returns a harness whose Process has a store of its own.
 func withChild() Harness {
 	h := memory()
 	h.Process = func(ctx context.Context) *exec.Cmd {
@@ -40,11 +40,11 @@ func TestChildObeys(t *testing.T) {
 	saw(t, newTestSuite(t, withChild()).run(t.Context(), check{needs: needProcess, run: func(t *trial) {
 		c := t.child()
 		key := t.key("")
-		first := c.acquire(key, t.TTL)
+		first := c.acquire(key, long)
 		if first.Token == 0 || time.Until(first.Deadline) <= 0 {
 			t.Errorf(Hygiene, "acquire: got %+v, want a token and a deadline", first)
 		}
-		if a := c.do(command{Do: "acquire", Key: key, TTL: t.TTL}); !a.Held {
+		if a := c.do(command{Do: "acquire", Key: key, TTL: long}); !a.Held {
 			t.Errorf(Hygiene, "a second acquire: got %+v, want that it is held", a)
 		}
 		if a := c.do(command{Do: "extend", Key: key}); a.Error != "" || a.Token != first.Token || !a.Deadline.After(first.Deadline) {

@@ -21,13 +21,16 @@ import (
 
 // check is one property of the contract.
 type check struct {
-	name   string // stable: people quote it
-	clause string // of the contract: what must be true, printed when it is not
-	needs  need   // what the harness must offer
-	alone  bool   // needs the processors: runs by itself, after the concurrent checks
-	hurts  bool   // hurts the server: runs by itself, after all others
-	long   bool   // takes several TTLs: begins before the others
-	run    func(t *trial)
+	name       string // stable, because users refer to it
+	clause     string // the rule, which is printed on failure
+	needs      need   // the Harness fields that it requires
+	alone      bool   // needs the CPUs: runs by itself, after the concurrent checks
+	disruptive bool   // disrupts the server: runs by itself, after all others
+	long       bool   // takes several TTLs: starts before the others
+	run        func(t *trial)
+
+	soaks    bool // runs for Harness.Soak, which extends its watchdog
+	advisory bool // a load check: only a safety violation fails it, unless StrictLoad is set
 
 	background bool            // mostly idle: takes no slot, and runs alongside the concurrent checks
 	othersDone <-chan struct{} // set for a background check; closed when those have finished
@@ -50,9 +53,10 @@ const (
 	needMoveLeader
 	needMajority
 	needIsolate
+	needShared // Capabilities.Shared
 )
 
-// missing names what check r needs and h does not have.
+// missing returns the names of the needed fields that h does not set.
 func (h Harness) missing(needs need) []string {
 	var names []string
 	for _, part := range []struct {
@@ -80,30 +84,56 @@ func (h Harness) missing(needs need) []string {
 	return names
 }
 
-// atOnce is how many checks run at the same time unless the harness says otherwise: they spend their time in waiting, not
-// in working.
+// atOnce is the default of Harness.AtOnce. It is high because checks mostly wait.
 const atOnce = 16
 
 // schedule calls run for each check, and returns when all are done.
 func schedule(checks []check, atOnce int, run func(check)) {
 	work(checks, atOnce, run)
-	hurt(checks, run)
+	disrupt(checks, run)
 }
 
-// work runs the checks that need the processors: the concurrent ones, then those that run alone.
-func work(checks []check, atOnce int, run func(check)) {
-	var wg, background sync.WaitGroup
+// work runs the checks that use the CPUs: the concurrent ones, then those that run alone. A harness
+// that sets a limit may be short of connections, so its load checks wait for the concurrent ones.
+func work(checks []check, limit int, run func(check)) {
+	var concurrent, loads []check
+	var background sync.WaitGroup
 	othersDone := make(chan struct{})
 	for _, r := range checks {
-		if r.background {
+		switch {
+		case r.alone || r.disruptive:
+		case r.advisory && limit > 0:
+			loads = append(loads, r)
+		case r.background:
 			r.othersDone = othersDone
 			background.Go(func() { run(r) })
+		default:
+			concurrent = append(concurrent, r)
 		}
 	}
-	slots := make(chan struct{}, atOnce)
+	if limit <= 0 {
+		limit = atOnce
+	}
+	together(concurrent, limit, run)
+	together(loads, limit, run)
+	close(othersDone)
+	background.Wait()
+	for _, disruptive := range []bool{false, true} {
+		for _, r := range checks {
+			if r.alone && r.disruptive == disruptive {
+				run(r)
+			}
+		}
+	}
+}
+
+// together runs up to limit checks at a time, the long ones first, and returns when all are done.
+func together(checks []check, limit int, run func(check)) {
+	var wg sync.WaitGroup
+	slots := make(chan struct{}, limit)
 	for _, long := range []bool{true, false} {
 		for _, r := range checks {
-			if !r.alone && !r.hurts && !r.background && r.long == long {
+			if r.long == long {
 				slots <- struct{}{}
 				wg.Go(func() {
 					defer func() { <-slots }()
@@ -113,39 +143,30 @@ func work(checks []check, atOnce int, run func(check)) {
 		}
 	}
 	wg.Wait()
-	close(othersDone)
-	background.Wait()
-	for _, hurts := range []bool{false, true} {
-		for _, r := range checks {
-			if r.alone && r.hurts == hurts {
-				run(r)
-			}
-		}
-	}
 }
 
-// hurt runs the remaining checks, which disrupt the server and mostly wait.
-func hurt(checks []check, run func(check)) {
+// disrupt runs the remaining checks, which disrupt the server and mostly wait.
+func disrupt(checks []check, run func(check)) {
 	for _, r := range checks {
-		if r.hurts && !r.alone {
+		if r.disruptive && !r.alone {
 			run(r)
 		}
 	}
 }
 
-// suite is a harness and what was measured of it.
+// suite is a harness with the measurements that its checks share.
 type suite struct {
 	Harness
 	caps  locker.Capabilities
-	rtt   time.Duration                     // one call on an idle link
-	slack time.Duration                     // how late the scheduler of this machine may be
-	ahead func() time.Duration              // wallAhead, but in tests
+	rtt   time.Duration                     // of an Acquire on an idle network
+	slack time.Duration                     // the scheduling delay to allow for
+	ahead func() time.Duration              // wallAhead, except in tests
 	late  func(due time.Time) time.Duration // time.Since, except in tests
 
 	reported sync.Map // for each common problem, the name of the check that described it
 }
 
-// slack is how late the scheduler of this machine may be.
+// slack returns the scheduling delay to allow for.
 func slack() time.Duration {
 	if os.Getenv("CI") == "true" {
 		return 500 * time.Millisecond
@@ -153,16 +174,13 @@ func slack() time.Duration {
 	return 100 * time.Millisecond
 }
 
-// newSuite opens one Locker, asks for its promises and measures its round trip.
+// newSuite opens a Locker to read its capabilities and measure its round trip.
 func newSuite(ctx context.Context, h Harness) (_ *suite, err error) {
 	if h.Open == nil {
 		return nil, errors.New("conformance: Harness.Open is required")
 	}
 	if h.TTL <= 0 {
 		h.TTL = 2 * time.Second
-	}
-	if h.AtOnce <= 0 {
-		h.AtOnce = atOnce
 	}
 	s := &suite{Harness: h, slack: slack(), ahead: wallAhead, late: time.Since}
 	ctx, cancel := context.WithTimeout(ctx, s.watchdog())
@@ -175,7 +193,8 @@ func newSuite(ctx context.Context, h Harness) (_ *suite, err error) {
 	}
 	defer func() { err = errors.Join(err, l.Close()) }()
 	s.caps = l.Capabilities()
-	// Checks take a lock that is valid after s.TTL for a violation, so use a TTL that is granted as is.
+	// Checks assume that a lease lasts exactly s.TTL, so choose one that the backend does not
+	// round.
 	step := max(s.caps.Granularity, 1)
 	s.TTL = (max(s.TTL, s.caps.MinTTL) + step - 1).Truncate(step)
 	for range 5 {
@@ -195,7 +214,7 @@ func newSuite(ctx context.Context, h Harness) (_ *suite, err error) {
 	return s, nil
 }
 
-// watchdog is the time after which a check hangs.
+// watchdog is how long a check may run before it counts as hung.
 func (s *suite) watchdog() time.Duration {
 	return 15*s.TTL + 200*s.slack
 }
@@ -211,9 +230,17 @@ func (s *suite) runChecks(ctx context.Context, checks []check, report func(Resul
 	})
 }
 
-// once runs one check, under a watchdog, and then looks for what it left behind.
+// once runs one check under a watchdog, and then looks for leaked goroutines.
 func (s *suite) once(ctx context.Context, r check) Result {
 	t := &trial{began: time.Now(), suite: s, check: r, id: strings.ToLower(rand.Text()[:10])}
+	if r.needs&needEndWait != 0 && s.EndWait == nil && !s.caps.Fair {
+		t.record(Skipped, "the backend does not queue its waiters")
+		return t.result()
+	}
+	if r.needs&needShared != 0 && !s.caps.Shared {
+		t.record(Skipped, "the backend has no shared leases")
+		return t.result()
+	}
 	if missing := s.missing(r.needs); len(missing) > 0 {
 		t.lacks(missing...)
 		t.record(Skipped, "needs Harness.%s", strings.Join(missing, ", "))
@@ -228,16 +255,19 @@ func (s *suite) once(ctx context.Context, r check) Result {
 	t.ctx = pprof.WithLabels(ctx, pprof.Labels(labelKey, t.id))
 	done := make(chan struct{})
 	go func() {
-		// The profiler knows the label of every goroutine that descends from this one: a check's leak and a check's
-		// hang are told apart from those of its neighbours by it.
+		// Goroutines inherit the profiler label, which attributes leaks and hangs to this check.
 		pprof.SetGoroutineLabels(t.ctx)
 		defer close(done)
 		defer t.clean(cancel)
 		defer t.recovered()
 		r.run(t)
 	}()
-	if !t.wait(done, s.watchdog()) {
-		t.Errorf(Liveness, "watchdog: still running after %v\n%s", s.watchdog(), goroutinesOf(t.id))
+	limit := s.watchdog()
+	if r.soaks {
+		limit += s.Soak
+	}
+	if !t.wait(done, limit) {
+		t.Errorf(Liveness, "watchdog: still running after %v\n%s", limit, goroutinesOf(t.id))
 		t.heal()
 		cancel(errWatchdog)
 		if !t.wait(done, 100*s.slack) {
@@ -253,7 +283,7 @@ func (s *suite) once(ctx context.Context, r check) Result {
 
 var errWatchdog = errors.New("conformance: the check timed out")
 
-// wait is true if done was closed within d.
+// wait reports whether done is closed within d.
 func (t *trial) wait(done <-chan struct{}, d time.Duration) bool {
 	timer := time.NewTimer(d)
 	defer timer.Stop()
@@ -277,7 +307,7 @@ func (t *trial) recovered() {
 	}
 }
 
-// source is the file and line of a check's function.
+// source returns the file and line of a check's function.
 func source(r check) string {
 	entry := reflect.ValueOf(r.run).Pointer()
 	file, line := runtime.FuncForPC(entry).FileLine(entry)

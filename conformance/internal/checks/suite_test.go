@@ -9,6 +9,7 @@ import (
 	"strings"
 	"sync"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/locker/locker"
@@ -35,13 +36,13 @@ func newTestSuite(t *testing.T, h Harness) *suite {
 	return s
 }
 
-// runOne runs a check of the test's own on memory.
+// runOne runs an ad hoc check on the memory backend.
 func runOne(t *testing.T, run func(*trial)) Result {
 	t.Helper()
 	return newTestSuite(t, memory()).run(t.Context(), check{name: "the-check", clause: "The clause.", run: run})
 }
 
-// saw fails the test if the result is another or does not tell all texts.
+// saw verifies a result's outcome, and that its report contains all texts.
 func saw(t *testing.T, r Result, want Outcome, texts ...string) {
 	t.Helper()
 	if r.Outcome != want {
@@ -99,7 +100,7 @@ func TestWatchdogNamesAHang(t *testing.T) {
 	hang := func(t *trial) { <-t.ctx.Done() }
 	saw(t, s.run(t.Context(), check{run: hang}), Failed, "watchdog: still running after 230ms", "suite_test.go")
 
-	// One that does not even listen to its context is left alone.
+	// A check that ignores its context is abandoned.
 	end := make(chan struct{})
 	defer close(end)
 	saw(t, s.run(t.Context(), check{run: func(*trial) { <-end }}), Failed, "abandoned", "suite_test.go")
@@ -151,89 +152,126 @@ func TestTrialCleansUpInReverse(t *testing.T) {
 
 func TestTrialHelpersSeeWhatTheyClaim(t *testing.T) {
 	t.Parallel()
-	saw(t, runOne(t, func(t *trial) {
-		a, _ := t.open()
-		b, _ := t.open()
-		key := t.key("")
-		lease := t.acquire(a, key)
-		t.mustBeHeld(b, key)
-		granted, at := t.freeWithin(b, key, lease.Start, t.freed())
-		if held := at.Sub(lease.Start); held < t.TTL {
-			t.Errorf(Hygiene, "free after %v, before the TTL", held)
-		}
-		t.release(b, granted)
-		t.mustBeFree(a, key)
-	}), Passed)
-	for what, run := range map[string]func(*trial, locker.Locker, string){
-		"should be held": func(t *trial, l locker.Locker, key string) { t.mustBeHeld(l, key) },
-		"should be free": func(t *trial, l locker.Locker, key string) { t.acquire(l, key); t.mustBeFree(l, key) },
-		"still held": func(t *trial, l locker.Locker, key string) {
-			t.acquire(l, key)
-			t.freeWithin(l, key, time.Now(), t.TTL/5)
-		},
-		"the free key":       func(t *trial, l locker.Locker, key string) { t.acquire(l, key); t.acquire(l, key) },
-		"the held key":       func(t *trial, l locker.Locker, key string) { t.release(l, locker.Lease{Key: key, ID: "x", Token: 1}) },
-		"waiting until ever": func(t *trial, _ locker.Locker, _ string) { t.eventually(0, "ever", func() bool { return false }) },
-		"the harness's Expire failed: no": func(t *trial, _ locker.Locker, _ string) {
-			t.Expire = func(context.Context, locker.Lease) error { return errors.New("no") }
-			t.expire(locker.Lease{})
-		},
-	} {
+	synctest.Test(t, func(t *testing.T) {
 		saw(t, runOne(t, func(t *trial) {
-			l, _ := t.open()
-			run(t, l, t.key(""))
-		}), Failed, what)
-	}
+			a, _ := t.open()
+			b, _ := t.open()
+			key := t.key("")
+			lease := t.acquire(a, key)
+			t.mustBeHeld(b, key)
+			granted, at := t.freeWithin(b, key, lease.Start, t.freed())
+			if held := at.Sub(lease.Start); held < t.TTL {
+				t.Errorf(Hygiene, "free after %v, before the TTL", held)
+			}
+			t.release(b, granted)
+			t.mustBeFree(a, key)
+		}), Passed)
+		for what, run := range map[string]func(*trial, locker.Locker, string){
+			"should be held": func(t *trial, l locker.Locker, key string) { t.mustBeHeld(l, key) },
+			"should be free": func(t *trial, l locker.Locker, key string) { t.acquire(l, key); t.mustBeFree(l, key) },
+			"still held": func(t *trial, l locker.Locker, key string) {
+				t.acquire(l, key)
+				t.freeWithin(l, key, time.Now(), t.TTL/5)
+			},
+			"the free key":       func(t *trial, l locker.Locker, key string) { t.acquire(l, key); t.acquire(l, key) },
+			"the held key":       func(t *trial, l locker.Locker, key string) { t.release(l, locker.Lease{Key: key, ID: "x", Token: 1}) },
+			"waiting until ever": func(t *trial, _ locker.Locker, _ string) { t.eventually(0, "ever", func() bool { return false }) },
+			"the harness's Expire failed: no": func(t *trial, _ locker.Locker, _ string) {
+				t.Expire = func(context.Context, locker.Lease) error { return errors.New("no") }
+				t.expire(locker.Lease{})
+			},
+		} {
+			saw(t, runOne(t, func(t *trial) {
+				l, _ := t.open()
+				run(t, l, t.key(""))
+			}), Failed, what)
+		}
+	})
 }
 
 func TestPollAsksOnceMoreAfterTheEnd(t *testing.T) {
 	t.Parallel()
-	asked := 0
-	if !poll(time.Millisecond, func() bool {
-		if asked++; asked == 1 {
-			_ = poll(5*time.Millisecond, func() bool { return false }) // an answer that takes too long
+	synctest.Test(t, func(t *testing.T) {
+		asked := 0
+		if !poll(time.Millisecond, func() bool {
+			if asked++; asked == 1 {
+				_ = poll(5*time.Millisecond, func() bool { return false }) // a slow call
+			}
+			return asked > 1
+		}) {
+			t.Error("what was answered late, but asked in time, counts as the last answer")
 		}
-		return asked > 1
-	}) {
-		t.Error("what was answered late, but asked in time, counts as the last answer")
-	}
+	})
 }
 
 func TestScheduleRunsChecksThatAreAloneLast(t *testing.T) {
 	t.Parallel()
-	var mu sync.Mutex
-	running, most := 0, 0
-	var order []string
-	checks := []check{{name: "hurts", hurts: true}, {name: "both", alone: true, hurts: true}, {name: "alone", alone: true}}
-	for range 40 {
-		checks = append(checks, check{name: "together"})
-	}
-	checks = append(checks, check{name: "alone", alone: true})
-	schedule(checks, atOnce, func(r check) {
-		mu.Lock()
-		running++
-		most = max(most, running)
-		if (r.alone || r.hurts) && running > 1 {
-			t.Error("a check that should be alone has company")
+	synctest.Test(t, func(t *testing.T) {
+		var mu sync.Mutex
+		running, most := 0, 0
+		var order []string
+		checks := []check{{name: "hurts", disruptive: true}, {name: "both", alone: true, disruptive: true}, {name: "alone", alone: true}}
+		for range 40 {
+			checks = append(checks, check{name: "together"})
 		}
-		order = append(order, r.name)
-		mu.Unlock()
-		if !r.alone && !r.hurts {
-			poll(200*time.Millisecond, func() bool {
+		checks = append(checks, check{name: "alone", alone: true})
+		schedule(checks, atOnce, func(r check) {
+			mu.Lock()
+			running++
+			most = max(most, running)
+			if (r.alone || r.disruptive) && running > 1 {
+				t.Error("a check that should be alone has company")
+			}
+			order = append(order, r.name)
+			mu.Unlock()
+			if !r.alone && !r.disruptive {
+				poll(200*time.Millisecond, func() bool {
+					mu.Lock()
+					defer mu.Unlock()
+					return most == atOnce
+				})
+			}
+			mu.Lock()
+			running--
+			mu.Unlock()
+		})
+		if len(order) != 44 || !slices.Equal(order[40:], []string{"alone", "alone", "both", "hurts"}) {
+			t.Errorf("the order was %q", order)
+		}
+		if most != atOnce {
+			t.Errorf("%d checks ran at once, want %d", most, atOnce)
+		}
+	})
+}
+
+func TestLoadChecksRespectAtOnce(t *testing.T) {
+	t.Parallel()
+	for _, limit := range []int{0, 1, 4, atOnce} {
+		synctest.Test(t, func(t *testing.T) {
+			var mu sync.Mutex
+			var loads, others, mostLoads int
+			var mixed bool
+			count := func(r check, n int) {
 				mu.Lock()
 				defer mu.Unlock()
-				return most == atOnce
+				if strings.HasPrefix(r.name, "load-") {
+					loads += n
+				} else if !r.background {
+					others += n
+				}
+				mostLoads, mixed = max(mostLoads, loads), mixed || loads > 0 && others > 0
+			}
+			h := memory()
+			h.AtOnce = limit
+			schedule(allChecks(), newTestSuite(t, h).AtOnce, func(r check) {
+				count(r, 1)
+				time.Sleep(time.Second)
+				count(r, -1)
 			})
-		}
-		mu.Lock()
-		running--
-		mu.Unlock()
-	})
-	if len(order) != 44 || !slices.Equal(order[40:], []string{"alone", "alone", "both", "hurts"}) {
-		t.Errorf("the order was %q", order)
-	}
-	if most != atOnce {
-		t.Errorf("%d checks ran at once, want %d", most, atOnce)
+			if mixed != (limit == 0) || limit > 0 && mostLoads != min(limit, len(loadChecks)) {
+				t.Errorf("AtOnce %d: %d load checks at once; alongside other checks: %v", limit, mostLoads, mixed)
+			}
+		})
 	}
 }
 
@@ -270,7 +308,7 @@ func TestCheckReportsEveryCheck(t *testing.T) {
 	}
 }
 
-// fakeT is a *testing.T that remembers how its subtests ended.
+// fakeT is a *testing.T that records how its subtests ended.
 type fakeT struct {
 	name string
 	ctx  context.Context
@@ -330,22 +368,26 @@ func TestChecksHaveNamesClausesAndFunctions(t *testing.T) {
 
 func TestNetworkChecksPassOnMemory(t *testing.T) {
 	t.Parallel()
-	newTestSuite(t, memory()).runChecks(t.Context(), networkChecks, func(r Result) {
-		if r.Outcome != Passed {
-			t.Error(r)
-		}
+	synctest.Test(t, func(t *testing.T) {
+		newTestSuite(t, memory()).runChecks(t.Context(), networkChecks, func(r Result) {
+			if r.Outcome != Passed {
+				t.Error(r)
+			}
+		})
 	})
 }
 
-// The checks that prove the faults must fail where the traffic goes past the Network.
+// The network checks must fail if the traffic bypasses the Network.
 func TestNetworkChecksFailWithoutTheNetwork(t *testing.T) {
 	t.Parallel()
-	store := membackend.NewStore()
-	h := memory()
-	h.Open = func(context.Context, *Network) (locker.Locker, error) { return store.Locker(), nil }
-	newTestSuite(t, h).runChecks(t.Context(), networkChecks, func(r Result) {
-		if r.Outcome != Failed {
-			t.Errorf("%s passes on a backend that does not use the Network", r.Name)
-		}
+	synctest.Test(t, func(t *testing.T) {
+		store := membackend.NewStore()
+		h := memory()
+		h.Open = func(context.Context, *Network) (locker.Locker, error) { return store.Locker(), nil }
+		newTestSuite(t, h).runChecks(t.Context(), networkChecks, func(r Result) {
+			if r.Outcome != Failed {
+				t.Errorf("%s passes on a backend that does not use the Network", r.Name)
+			}
+		})
 	})
 }

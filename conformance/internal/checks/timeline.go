@@ -21,6 +21,7 @@ type entry struct {
 	called  time.Time // zero unless the entry is a call
 	at      time.Time // when the call returned or the fault was injected
 	waiting bool      // the call has not returned
+	shared  bool      // the call is an Acquire with Request.Shared
 	lease   locker.Lease
 	err     error
 	repeats int // how many identical refusals came directly before
@@ -93,6 +94,9 @@ func (j *journal) entries(k *keyRecord, class Class) []entry {
 func (e entry) describe(began time.Time) string {
 	const slowCall = 50 * time.Millisecond
 	call := e.what
+	if e.shared {
+		call += " (shared)"
+	}
 	switch {
 	case e.waiting:
 		return call + " is called and has not returned"

@@ -16,15 +16,15 @@ import (
 	"github.com/locker/locker/conformance/internal/faultnet"
 )
 
-// trial is one run of one check: what a *testing.T is to a test.
+// trial is one run of one check, as a *testing.T is one run of a test.
 //
-// A check opens what it needs with open, client or child, and never closes it: at the end the trial heals all networks,
-// ends ctx, waits for what was spawned, and closes everything in the reverse order of opening. It then fails if a
-// connection or a goroutine is left.
+// A check opens what it needs with open, client or child, and does not close it. At the end the
+// trial heals all networks, cancels ctx, waits for the spawned goroutines, and closes everything in
+// reverse order. It then fails if a connection or a goroutine is left.
 //
 //	var exampleChecks = []check{{
 //		name:   "exclusive",
-//		clause: "Of two requests for a key one is granted, the other gets ErrHeld.",
+//		clause: "While one client holds a key, other clients get ErrHeld.",
 //		run: func(t *trial) {
 //			a, _ := t.open()
 //			b, net := t.open()
@@ -40,32 +40,36 @@ type trial struct {
 	*suite
 	check check
 	id    string
-	ctx   context.Context // ends when the check's function has returned, and when its watchdog barks
+	ctx   context.Context // canceled when the check returns or its watchdog fires
 
 	began   time.Time
 	journal journal
+	batched bool // open returns Lockers that send each Extend as a batch
 
 	mu       sync.Mutex
 	findings findings
+	caused   serverFault
+	slowest  time.Duration // the longest call in acquire
 	cleanups []func()
 	networks []*Network
-	warmed   sync.Map // the *Networks on which a Locker has its connections
+	warmed   sync.Map // set of the *Networks whose Locker has connected
 	spawned  sync.WaitGroup
 }
 
-// cleanup calls f after the check, before what was registered earlier.
+// cleanup registers f to run after the check, in last-in, first-out order.
 func (t *trial) cleanup(f func()) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	t.cleanups = append(t.cleanups, f)
 }
 
-// clean undoes what the check has done.
+// clean stops the check's goroutines and runs its cleanups.
 func (t *trial) clean(cancel context.CancelCauseFunc) {
 	defer t.recovered()
 	t.heal()
 	cancel(context.Canceled)
 	t.spawned.Wait()
+	t.audit()
 	for {
 		t.mu.Lock()
 		if len(t.cleanups) == 0 {
@@ -79,7 +83,7 @@ func (t *trial) clean(cancel context.CancelCauseFunc) {
 	}
 }
 
-// heal undoes the faults of all networks of the check.
+// heal removes the faults from all of the check's networks.
 func (t *trial) heal() {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -88,7 +92,7 @@ func (t *trial) heal() {
 	}
 }
 
-// spawn runs f in a goroutine that the trial waits for. It must end when t.ctx does.
+// spawn runs f in a goroutine that the trial waits for. f must return when t.ctx is done.
 func (t *trial) spawn(f func()) {
 	t.spawned.Go(func() {
 		defer t.recovered()
@@ -96,29 +100,30 @@ func (t *trial) spawn(f func()) {
 	})
 }
 
-// key is a key that nobody else has; the same for the same suffix within the check.
+// key returns a key that is unique to this trial and suffix.
 func (t *trial) key(suffix string) string {
 	return "conformance/" + t.check.name + "/" + t.id + "/" + suffix
 }
 
-// artifact is the path of a file, for people to look at after a failure.
+// artifact returns the path of a file that helps to diagnose a failure.
 func (t *trial) artifact(name string) string {
-	folder := t.Artifacts
-	if folder == "" {
-		folder = os.TempDir()
+	dir := t.Artifacts
+	if dir == "" {
+		dir = os.TempDir()
 	}
-	return filepath.Join(folder, fmt.Sprintf("locker-%s-%s-%s", t.check.name, t.id, name))
+	return filepath.Join(dir, fmt.Sprintf("locker-%s-%s-%s", t.check.name, t.id, name))
 }
 
-// expire makes the server forget a lease, for checks with needExpire.
+// expire revokes a lease on the server. The check must have needExpire.
 func (t *trial) expire(lease locker.Lease) {
 	t.journal.revoke(lease.Key)
 	t.outside("Expire", func(ctx context.Context) error { return t.Expire(ctx, lease) })
 }
 
-// outside calls a function of the harness, such as t.Server.Crash. The goroutines that it starts are not the check's.
+// outside calls a function of the harness, such as t.Server.Crash. Goroutines that it starts do not
+// count as leaks.
 func (t *trial) outside(what string, f func(context.Context) error) {
-	if t.check.hurts {
+	if t.check.disruptive {
 		t.journal.fault(0, "the suite calls "+what)
 	}
 	pprof.SetGoroutineLabels(context.Background())
@@ -128,7 +133,7 @@ func (t *trial) outside(what string, f func(context.Context) error) {
 	}
 }
 
-// network is a link of its own, for open.
+// network returns a new Network, which must have no open connections at the end of the check.
 func (t *trial) network() *Network {
 	net := faultnet.NewNetwork()
 	t.mu.Lock()
@@ -145,7 +150,7 @@ func (t *trial) network() *Network {
 	return net
 }
 
-// open makes a Locker on a link of its own, as another process would.
+// open returns a Locker on its own Network, as a separate process would have.
 func (t *trial) open() (locker.Locker, *Network) { return t.openWith(t.Open) }
 
 func (t *trial) openWith(open Opener) (locker.Locker, *Network) {
@@ -159,18 +164,26 @@ func (t *trial) openWith(open Opener) (locker.Locker, *Network) {
 			t.commonErrorf(Hygiene, "Close failed", "%v", err)
 		}
 	})
-	client := t.journal.newClient()
-	net.Observe(func(event string) { t.journal.fault(client, event) })
-	return &recorder{Locker: l, journal: &t.journal, client: client}, net
+	client, tested := t.journal.newClient(), l
+	if t.batched {
+		tested = batchingLocker{l}
+	}
+	net.Observe(func(event string) {
+		t.journal.fault(client, event)
+		if event != faultnet.Healed {
+			t.journal.disturb(client)
+		}
+	})
+	return &recorder{Locker: tested, journal: &t.journal, client: client}, net
 }
 
-// client makes a Client over a Locker of its own, with the suite's TTL unless opts say otherwise.
+// client returns a Client on a new Locker. It uses the suite's TTL unless opts set another.
 func (t *trial) client(opts ...locker.Option) (*locker.Client, *Network) {
 	l, net := t.open()
 	return t.clientOf(l, opts...), net
 }
 
-// clientOf makes a Client over l.
+// clientOf returns a Client on l.
 func (t *trial) clientOf(l locker.Locker, opts ...locker.Option) *locker.Client {
 	client, err := locker.New(l, append([]locker.Option{locker.WithTTL(t.TTL)}, opts...)...)
 	if err != nil {
@@ -184,7 +197,7 @@ func (t *trial) clientOf(l locker.Locker, opts ...locker.Option) *locker.Client 
 	return client
 }
 
-// request asks for key with the suite's TTL; change the fields that matter.
+// request returns a request for key with a new ID and the suite's TTL.
 func (t *trial) request(key string, change ...func(*locker.Request)) locker.Request {
 	req := locker.Request{Key: key, ID: uuid.Must(uuid.NewV7()).String(), TTL: t.TTL}
 	for _, f := range change {
@@ -193,34 +206,38 @@ func (t *trial) request(key string, change ...func(*locker.Request)) locker.Requ
 	return req
 }
 
-// noWait makes a request ask once.
+// noWait sets Request.NoWait.
 func noWait(req *locker.Request) { req.NoWait = true }
 
-// ttl makes a request ask for d.
+// ttl sets Request.TTL.
 func ttl(d time.Duration) func(*locker.Request) {
 	return func(req *locker.Request) { req.TTL = d }
 }
 
-// modest allows a first lease of a quarter of the TTL if i is odd.
+// withFirstTTL allows a first lease of a quarter of the TTL if i is odd.
 //
 //nolint:staticcheck // existing backends may still honor FirstTTL
-func modest(i int) func(*locker.Request) {
+func withFirstTTL(i int) func(*locker.Request) {
 	return func(req *locker.Request) { req.FirstTTL = time.Duration(i%2) * req.TTL / 4 }
 }
 
-// acquire gets a key that must be free, or fails the check.
+// acquire acquires a key that must be free, or ends the check.
 func (t *trial) acquire(l locker.Locker, key string, change ...func(*locker.Request)) locker.Lease {
 	req := t.request(key, append(change, noWait)...)
+	began := time.Now()
 	lease, err := l.Acquire(t.ctx, req)
 	if err != nil {
 		t.Fatalf(Liveness, "acquiring the free key %q: %v", key, err)
 	}
-	t.answers(req, lease)
+	t.mu.Lock()
+	t.slowest = max(t.slowest, time.Since(began))
+	t.mu.Unlock()
+	t.verifyLease(req, lease)
 	return lease
 }
 
-// answers fails the check if a grant is not one of the request, or counts from the future.
-func (t *trial) answers(req locker.Request, lease locker.Lease) {
+// verifyLease verifies that a lease matches its request, and has a valid token and Start.
+func (t *trial) verifyLease(req locker.Request, lease locker.Lease) {
 	switch {
 	case lease.Token == 0:
 		t.commonErrorf(Fencing, "Acquire returned the invalid token 0", "key %q", req.Key)
@@ -234,21 +251,30 @@ func (t *trial) answers(req locker.Request, lease locker.Lease) {
 	}
 }
 
-// wrapped fails the check if an error that is none of the contract's facts does not tell the call in an *Error.
+// wrapped verifies that err is a *locker.Error that names the operation and the backend.
 func (t *trial) wrapped(err error) {
 	if wrapper, ok := errors.AsType[*locker.Error](err); !ok || wrapper.Op == "" || wrapper.Backend == "" {
 		t.commonErrorf(Hygiene, "an error is not a *locker.Error with Op and Backend", "%v (%T)", err, err)
 	}
 }
 
-// release gives up a lease that must still be held, or fails the check.
+// extend renews a lease that must still be held, or ends the check.
+func (t *trial) extend(l locker.Locker, lease locker.Lease) locker.Lease {
+	renewed, err := l.Extend(t.ctx, lease)
+	if err != nil {
+		t.Fatalf(Liveness, "extending the held key %q: %v", lease.Key, err)
+	}
+	return renewed
+}
+
+// release releases a lease that must still be held.
 func (t *trial) release(l locker.Locker, lease locker.Lease) {
 	if err := l.Release(t.ctx, lease); err != nil {
 		t.Errorf(Liveness, "releasing the held key %q: %v", lease.Key, err)
 	}
 }
 
-// mustBeHeld fails the check if the observer can have the key.
+// mustBeHeld fails the check if the observer can acquire the key.
 func (t *trial) mustBeHeld(observer locker.Locker, key string) {
 	if lease, held := t.try(observer, key); !held {
 		t.Errorf(t.journal.classify(key), "%q should be held, but another client acquired it with token %d",
@@ -257,8 +283,8 @@ func (t *trial) mustBeHeld(observer locker.Locker, key string) {
 	}
 }
 
-// mustBeFree fails the check if the observer cannot have the key now. The key is free again afterwards. Where each server decides for itself,
-// some may hear of a release a moment later than most.
+// mustBeFree verifies that the observer can acquire the key, and releases it again. In a leaderless
+// cluster it waits briefly, because a minority may see a release late.
 func (t *trial) mustBeFree(observer locker.Locker, key string) {
 	lease, err := observer.Acquire(t.ctx, t.request(key, noWait))
 	if errors.Is(err, locker.ErrHeld) && t.Cluster.independent() {
@@ -272,8 +298,8 @@ func (t *trial) mustBeFree(observer locker.Locker, key string) {
 	t.release(observer, lease)
 }
 
-// freeWithin polls until the observer is granted the key, and fails the check if that takes longer than d from the
-// moment since. It returns the grant, which is still held, and the moment at which it was answered.
+// freeWithin polls until the observer acquires the key, and ends the check if that has not happened
+// by since + d. It returns the lease and the time at which Acquire returned.
 func (t *trial) freeWithin(
 	observer locker.Locker, key string, since time.Time, d time.Duration, change ...func(*locker.Request),
 ) (lease locker.Lease, granted time.Time) {
@@ -289,7 +315,7 @@ func (t *trial) freeWithin(
 	return lease, granted
 }
 
-// try asks once for the key; any answer but a grant and ErrHeld fails the check.
+// try makes one attempt to acquire the key. Any error but ErrHeld ends the check.
 func (t *trial) try(l locker.Locker, key string, change ...func(*locker.Request)) (lease locker.Lease, held bool) {
 	lease, err := l.Acquire(t.ctx, t.request(key, append(change, noWait)...))
 	if err != nil && !errors.Is(err, locker.ErrHeld) {
@@ -298,27 +324,35 @@ func (t *trial) try(l locker.Locker, key string, change ...func(*locker.Request)
 	return lease, err != nil
 }
 
-// margin is what a Client takes off the deadline.
+// margin is the safety margin that a Client subtracts from a lease.
 func (t *trial) margin() time.Duration { return t.TTL/100 + 2*time.Millisecond }
 
-// freed is the time from a lease's Start by which an abandoned key must be free: T + G + X + s.
+// freed is how long after a lease's Start an abandoned key must be free.
 func (t *trial) freed() time.Duration {
 	return t.TTL + t.caps.Granularity + t.caps.Expiry + t.slack
 }
 
-// timeout is a context for a call that must not wait longer than d.
+// freeAt returns when the key of an abandoned lease must be free. The server's timer can start as
+// late as its reply to the Acquire.
+func (t *trial) freeAt(lease locker.Lease) time.Time {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	return lease.Start.Add(t.slowest + lease.TTL - t.TTL + t.freed())
+}
+
+// timeout returns a context that ends after d or with the check.
 func (t *trial) timeout(d time.Duration) (context.Context, context.CancelFunc) {
 	return context.WithTimeout(t.ctx, d)
 }
 
-// eventually polls until cond is true, and fails the check if it is not within d.
+// eventually polls cond, and ends the check if it is not true within d.
 func (t *trial) eventually(d time.Duration, what string, cond func() bool) {
 	if !poll(d, cond) {
 		t.Fatalf(Liveness, "timed out after %v waiting until %s", d, what)
 	}
 }
 
-// pass lets time pass: for checks about the clock, never to wait for somebody.
+// pass sleeps for d. Use it to let a lease age, not to wait for an event.
 func (t *trial) pass(d time.Duration) {
 	timer := time.NewTimer(d)
 	defer timer.Stop()
@@ -329,8 +363,8 @@ func (t *trial) pass(d time.Duration) {
 	}
 }
 
-// poll asks cond every few milliseconds until it is true, or false although it was asked when d was over: an answer that
-// was long on its way tells of the past.
+// poll calls cond every few milliseconds until it returns true or d has passed. It gives up only
+// after a call that began after the deadline, because a slow call may return an outdated result.
 func poll(d time.Duration, cond func() bool) bool {
 	deadline := time.Now().Add(d)
 	tick := time.NewTicker(3 * time.Millisecond)

@@ -9,27 +9,27 @@ import (
 	"time"
 
 	"github.com/locker/locker"
+	"github.com/locker/locker/conformance/internal/faultnet"
 )
 
-// spy stands between a Client and its Locker. It counts what the Client asks, and keeps the leases, which a Client
-// shows to nobody.
+// spy wraps the Locker of a Client. It counts the Client's calls and records its leases, which a
+// Client does not expose.
 type spy struct {
 	locker.Locker
-	tries, renewals atomic.Int64 // Extend calls: begun, and answered with success
+	tries, renewals atomic.Int64 // renewals attempted, and renewals that succeeded
 	releases        atomic.Int64 // Release calls begun
 
 	mu     sync.Mutex
 	leases map[string]locker.Lease // the latest of each key
 }
 
-// spied makes a Client like t.client does, and listens to what it asks.
+// spied is like client, and also returns a spy on its Locker.
 func (t *trial) spied(opts ...locker.Option) (*locker.Client, *spy, *Network) {
 	l, net := t.open()
 	s := &spy{Locker: l, leases: make(map[string]locker.Lease)}
 	return t.clientOf(s, opts...), s, net
 }
 
-// Unwrap is the Locker that is spied on.
 func (s *spy) Unwrap() locker.Locker { return s.Locker }
 
 func (s *spy) Acquire(ctx context.Context, req locker.Request) (locker.Lease, error) {
@@ -51,26 +51,44 @@ func (s *spy) Extend(ctx context.Context, lease locker.Lease) (locker.Lease, err
 	return lease, err
 }
 
+func (s *spy) BatchLimit(l locker.Locker) int {
+	if l != s {
+		return 0
+	}
+	return faultnet.BatchLimit(s.Locker)
+}
+
+func (s *spy) ExtendBatch(ctx context.Context, leases []locker.Lease) []locker.ExtendResult {
+	s.tries.Add(int64(len(leases)))
+	results := faultnet.ExtendBatch(ctx, s.Locker, leases)
+	for _, result := range results {
+		if result.Err == nil {
+			s.renewals.Add(1)
+		}
+	}
+	return results
+}
+
 func (s *spy) Release(ctx context.Context, lease locker.Lease) error {
 	s.releases.Add(1)
 	return s.Locker.Release(ctx, lease)
 }
 
-// lease is what the server granted for key.
+// lease returns the latest lease on key.
 func (s *spy) lease(key string) locker.Lease {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return s.leases[key]
 }
 
-// watched is a held lock, and the moment at which the work was told of its end.
+// watched is a lock, with the time at which its context was canceled.
 type watched struct {
 	*locker.Lock
-	ended chan struct{} // closed after at was set
+	ended chan struct{} // closed after at is set
 	at    time.Time
 }
 
-// watch times the end of ctx, which is the lock's or the work's.
+// watch records when ctx, which is canceled if the lock is lost, is done.
 func watch(ctx context.Context, lock *locker.Lock) *watched {
 	w := &watched{Lock: lock, ended: make(chan struct{})}
 	context.AfterFunc(ctx, func() {
@@ -80,7 +98,7 @@ func watch(ctx context.Context, lock *locker.Lock) *watched {
 	return w
 }
 
-// hold acquires a key, which must be free, through a Client.
+// hold acquires a key that must be free through a Client.
 func (t *trial) hold(client *locker.Client, key string, opts ...locker.Option) *watched {
 	lock, err := client.Acquire(t.ctx, key, append(opts, locker.WithNoWait())...)
 	if err != nil {
@@ -89,8 +107,8 @@ func (t *trial) hold(client *locker.Client, key string, opts ...locker.Option) *
 	return watch(lock.Context(), lock)
 }
 
-// endsBy waits for the end of the lock, which must come by then, and returns its reason. On a machine
-// that is so busy that the check itself wakes up late, the holder has the slack once more.
+// endsBy waits for the lock's context to be canceled, which must happen by then, and returns the
+// reason. If the check itself wakes up late, it allows the slack once more.
 func (t *trial) endsBy(lock *watched, then time.Time) locker.Reason {
 	if !t.wait(lock.ended, time.Until(then)) {
 		late := time.Since(then)
@@ -102,14 +120,14 @@ func (t *trial) endsBy(lock *watched, then time.Time) locker.Reason {
 	return t.loss(lock.Err()).Reason
 }
 
-// endsAtDeadline waits for the end of a lock that cannot be renewed any more, and returns its reason. A renewal that was
-// answered a moment ago may still move the deadline, once.
+// endsAtDeadline is endsBy for a lock that can no longer be renewed. A renewal that has just
+// returned may still move the deadline once.
 func (t *trial) endsAtDeadline(lock *watched) locker.Reason {
 	t.wait(lock.ended, time.Until(lock.Deadline()))
 	return t.endsBy(lock, lock.Deadline().Add(t.slack))
 }
 
-// loss is the loss that err tells of.
+// loss returns the *LostError in err, or ends the check.
 func (t *trial) loss(err error) *locker.LostError {
 	lost, ok := errors.AsType[*locker.LostError](err)
 	if !ok {
@@ -118,9 +136,8 @@ func (t *trial) loss(err error) *locker.LostError {
 	return lost
 }
 
-// takeOver asks for the key of a lock until the observer is granted it: now and then as long as the lock is trusted
-// for long, and every few milliseconds round its deadline, for it is the moment of the grant that counts. It fails the
-// check if there is no grant by then.
+// takeOver polls until the observer acquires the lock's key, which must happen by then. It polls
+// faster near the lock's deadline, to measure the time of the grant precisely.
 func (t *trial) takeOver(observer locker.Locker, lock *watched, then time.Time, change ...func(*locker.Request)) (lease locker.Lease, granted time.Time) {
 	for {
 		asked := time.Now()
@@ -138,37 +155,35 @@ func (t *trial) takeOver(observer locker.Locker, lock *watched, then time.Time, 
 	}
 }
 
-// trusted fails the check if somebody else was granted the key of a lock before its holder's deadline.
-func (t *trial) trusted(lock *watched, granted time.Time) {
+// notBeforeDeadline verifies that another client's grant did not come before the lock's deadline.
+func (t *trial) notBeforeDeadline(lock *watched, granted time.Time) {
 	if early := lock.Deadline().Sub(granted); early > 0 {
 		t.Errorf(Exclusion, "another client acquired %q %v before the holder's deadline", lock.Key(), early)
 	}
 }
 
-// knew fails the check if somebody else was granted the key of a lock whose holder could not know that it is lost: its
-// deadline must have passed, and Err must say so. Call it at once after the grant.
-func (t *trial) knew(lock *watched, granted time.Time) {
+// reportedLost is notBeforeDeadline, and also verifies that Lock.Err reports the loss. Call it
+// right after the grant.
+func (t *trial) reportedLost(lock *watched, granted time.Time) {
 	err := lock.Err()
-	t.trusted(lock, granted)
+	t.notBeforeDeadline(lock, granted)
 	if err == nil {
 		t.Errorf(Exclusion, "another client acquired %q while the holder's Lock.Err was nil", lock.Key())
 	}
 }
 
-// expired waits for the holder's context after a loss that only the clock can have told of. Err was not asked
-// before: that would end the context too. It takes a timer and a goroutine; how much later than the deadline it was
-// is the answer.
+// expired is notBeforeDeadline, and also waits for the lock's timer to cancel its context. It returns how
+// long after the deadline that happened. Do not call Lock.Err first, which would cancel it too.
 func (t *trial) expired(lock *watched, granted time.Time) (late time.Duration) {
-	t.trusted(lock, granted)
+	t.notBeforeDeadline(lock, granted)
 	if reason := t.endsBy(lock, granted.Add(t.TTL)); reason != locker.ReasonExpired {
 		t.Errorf(Liveness, "lock %q ended with reason %q, want %q", lock.Key(), reason, locker.ReasonExpired)
 	}
 	return lock.at.Sub(lock.Deadline())
 }
 
-// inTime fails the check if the contexts of lost locks ended too late. A quarter of them must have been in time, for
-// a busy machine now and then lets many timers wait together; a Client that only looks at the clock now and then
-// has less.
+// inTime verifies that at least a quarter of the contexts were canceled promptly. A busy machine
+// can delay many timers at once, but a Client that only polls the clock would delay nearly all.
 func (t *trial) inTime(late []time.Duration) {
 	slices.Sort(late)
 	if quartile := late[len(late)/4]; quartile > t.slack {

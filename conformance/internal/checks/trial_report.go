@@ -19,8 +19,10 @@ type findings struct {
 	outcome  Outcome
 	class    Class  // of the worst failure
 	first    string // the first failure
+	source   string // its callers
 	timing   bool   // the first failure is one that a stalled machine can cause
 	needs    []string
+	watched  time.Duration // the greatest age at which a lease was seen held
 	seen     strings.Builder
 	printed  []string // the formats of the failures in seen
 	omitted  int
@@ -61,7 +63,7 @@ func (t *trial) fail(class Class, format, message string, withTimeline bool) {
 	defer t.mu.Unlock()
 	f := &t.findings
 	if f.outcome != Failed {
-		f.first = callers() + message
+		f.first, f.source = message, callers()
 		f.outcome, f.timing = Failed, class == Liveness && time.Since(t.began) < t.watchdog()
 	}
 	switch {
@@ -120,8 +122,8 @@ func (t *trial) result() Result {
 	return Result{
 		Name: t.check.name, Clause: t.check.clause, Source: source(t.check),
 		Outcome: f.outcome, Class: f.class, Needs: strings.Join(f.needs, ", "),
-		Seen: seen + f.timeline, Took: time.Since(t.began),
-		firstFailure: f.first, timing: f.timing && !f.class.Safety(),
+		Seen: seen + f.timeline, Took: time.Since(t.began), Watched: f.watched,
+		firstFailure: f.source + f.first, firstMessage: f.first, timing: f.timing && !f.class.Safety(),
 	}
 }
 
@@ -137,7 +139,7 @@ func callers() string {
 		if file == "suite.go" || !strings.Contains(frame.Function, "/checks.") {
 			break
 		}
-		if !strings.HasPrefix(file, "trial") {
+		if !strings.HasPrefix(file, "trial") && file != "ledger.go" {
 			lines = append(lines, fmt.Sprintf("%s:%d", file, frame.Line))
 		}
 	}

@@ -12,16 +12,16 @@ import (
 	"github.com/locker/locker"
 )
 
-// noExtend makes a request say that its lease will not be extended.
+// noExtend sets Request.NoExtend.
 func noExtend(req *locker.Request) { req.NoExtend = true }
 
-// word is a text of n letters and digits that nobody else has.
+// word returns n random letters and digits, at most 26.
 func word(n int) string { return rand.Text()[:n] }
 
-// soon is how long a call takes at most that has nothing to wait for: R + s.
+// soon is the time limit for a call that has nothing to wait for.
 func (t *trial) soon() time.Duration { return t.rtt + t.slack }
 
-// parallel calls f for 0 to n-1, a few at a time, and ends the check if one of them failed.
+// parallel calls f for 0 to n-1, up to 16 at a time, and ends the check if it has failed.
 func (t *trial) parallel(n int, f func(i int)) {
 	var next atomic.Int64
 	var group sync.WaitGroup
@@ -39,8 +39,21 @@ func (t *trial) parallel(n int, f func(i int)) {
 	}
 }
 
-// promptly fails the check if what f measures takes longer than limit three times in a check: a busy machine may be late
-// once, and a slow backend is late every time.
+// upTo is like parallel, but stops early on a slow server. It returns the number of calls, which
+// were those for the lowest indexes.
+func (t *trial) upTo(n int, f func(i int)) int {
+	const batch = 100
+	done := 0
+	for end := time.Now().Add(2 * t.TTL); done < n && time.Now().Before(end); {
+		size := min(batch, n-done)
+		t.parallel(size, func(i int) { f(done + i) })
+		done += size
+	}
+	return done
+}
+
+// promptly fails the check if the duration that f returns exceeds limit three times in a row. A
+// busy machine may be late once, but a slow backend is late every time.
 func (t *trial) promptly(what string, limit time.Duration, f func(try int) time.Duration) {
 	const tries = 3
 	var took [tries]time.Duration
@@ -52,7 +65,8 @@ func (t *trial) promptly(what string, limit time.Duration, f func(try int) time.
 	t.Errorf(Liveness, "%s took %v; the limit is %v", what, took, limit)
 }
 
-// answered repeats a call until its outcome is known: after a reset each connection of a pool may fail once.
+// answered repeats a call until its outcome is known. After a reset, each pooled connection may
+// fail once.
 func (t *trial) answered(call func() error) (err error) {
 	t.eventually(t.TTL+t.slack, "the call gets a reply", func() bool {
 		err = call()
@@ -61,12 +75,12 @@ func (t *trial) answered(call func() error) (err error) {
 	return err
 }
 
-// known is true for the answers that tell what became of the lock.
+// known reports whether err is a definite result, as opposed to an unknown outcome.
 func known(err error) bool {
 	return err == nil || errors.Is(err, locker.ErrLost) || errors.Is(err, locker.ErrHeld)
 }
 
-// receive waits for what ought to come soon, and fails the check if it does not.
+// receive returns the next value from a channel, and ends the check if none arrives in time.
 func receive[T any](t *trial, from <-chan T, within time.Duration, what string) (got T) {
 	timer := time.NewTimer(within)
 	defer timer.Stop()
@@ -80,14 +94,14 @@ func receive[T any](t *trial, from <-chan T, within time.Duration, what string) 
 	return got
 }
 
-// expires fails the check if the key of a lease that nobody extends is free before its TTL is over, or still held by
-// T + G + X + s.
+// expires verifies that the key of an unrenewed lease is held until its TTL ends, and is freed soon
+// afterwards.
 func (t *trial) expires(observer locker.Locker, lease locker.Lease) {
-	t.expiresBy(observer, lease, lease.Start.Add(lease.TTL+t.caps.Granularity+t.caps.Expiry+t.slack))
+	t.expiresBy(observer, lease, t.freeAt(lease))
 }
 
-// expiresBy is expires with another limit. It looks more and more often towards the end of the TTL, for a lock that is
-// freed a little too early.
+// expiresBy is expires with an explicit limit. It polls faster towards the end of the TTL, to find
+// a lock that is freed slightly early.
 func (t *trial) expiresBy(observer locker.Locker, lease locker.Lease, limit time.Time) {
 	for left := early(lease, time.Now()); left > 0; left = early(lease, time.Now()) {
 		if got, held := t.try(observer, lease.Key); !held {
@@ -104,7 +118,7 @@ func (t *trial) expiresBy(observer locker.Locker, lease locker.Lease, limit time
 	t.release(observer, next)
 }
 
-// inspect tells who holds key; the answer is empty where the backend cannot tell.
+// inspect returns the holder of key. Without Inspect, it returns no holder and -1 waiters.
 func (t *trial) inspect(observer locker.Locker, key string) locker.Holding {
 	inspector, ok := locker.As[locker.Inspector](observer)
 	if !ok {
@@ -119,9 +133,8 @@ func (t *trial) inspect(observer locker.Locker, key string) locker.Holding {
 	return holding
 }
 
-// waiting waits until n requests for key wait at the server. Where the backend cannot tell how many do, each of the links
-// must have carried a request since it was counted, and be quiet again: all that belongs to the wait was said. One that
-// polls is never quiet for long, and has asked by then.
+// waiting waits until n requests for key are queued at the server. If the backend cannot count
+// waiters, it waits until each link has sent a request, and then briefly for the link to go quiet.
 func (t *trial) waiting(observer locker.Locker, key string, n int, links ...*link) {
 	counted := false
 	t.eventually(t.TTL+t.slack, "the requests wait at the server", func() bool {
@@ -138,7 +151,7 @@ func (t *trial) waiting(observer locker.Locker, key string, n int, links ...*lin
 	}
 }
 
-// still is true if a link carries nothing for a moment, which is longer than a server takes to answer.
+// still reports whether a Network carries no traffic for a little longer than a round trip.
 func (t *trial) still(net *Network) bool {
 	before := net.Stats()
 	t.pass(20*time.Millisecond + t.rtt)
@@ -151,11 +164,12 @@ type link struct {
 	requests int64
 }
 
-// asked counts the requests on a link before a call.
+// asked records the number of requests so far on net.
 func asked(net *Network) *link { return &link{net, net.Stats().Requests} }
 
-// beforeWait counts the requests on the link of a Locker that is going to wait for key, which is held. Where the backend
-// cannot tell who waits the Locker takes another lock before its first wait, so that what it sends next is no greeting.
+// beforeWait returns the link to pass to waiting, for a Locker that is about to wait for key. If
+// the backend cannot count waiters, it first warms l, so that a handshake is not taken for the
+// wait.
 func (t *trial) beforeWait(observer locker.Locker, key string, l locker.Locker, net *Network) *link {
 	if t.inspect(observer, key).Waiters < 0 {
 		if _, warm := t.warmed.LoadOrStore(net, true); !warm {
@@ -165,10 +179,10 @@ func (t *trial) beforeWait(observer locker.Locker, key string, l locker.Locker, 
 	return asked(net)
 }
 
-// warm has a Locker make its connections.
+// warm makes a Locker open its connections.
 func (t *trial) warm(l locker.Locker) { t.release(l, t.acquire(l, t.key("warm/"+word(8)))) }
 
-// withdrawn fails the check if something of a request that is over stands in the way of the next, or still waits.
+// withdrawn verifies that no finished request still holds key or waits for it.
 func (t *trial) withdrawn(observer locker.Locker, key string) {
 	lease, _ := t.freeWithin(observer, key, time.Now(), t.soon())
 	t.release(observer, lease)
@@ -177,7 +191,7 @@ func (t *trial) withdrawn(observer locker.Locker, key string) {
 	}
 }
 
-// isHeld tells whether the observer finds the key held. If it is free it stays so.
+// isHeld reports whether the observer finds the key held. A free key stays free.
 func (t *trial) isHeld(observer locker.Locker, key string) bool {
 	lease, held := t.try(observer, key)
 	if !held {
@@ -186,7 +200,7 @@ func (t *trial) isHeld(observer locker.Locker, key string) bool {
 	return held
 }
 
-// undisturbed fails the check if a lease that must be held is not, and releases it.
+// undisturbed verifies that a lease is still held, unchanged and renewable, and releases it.
 func (t *trial) undisturbed(l locker.Locker, lease locker.Lease) {
 	t.mustBeHeld(l, lease.Key)
 	if holding := t.inspect(l, lease.Key); holding.Token != 0 && holding.Token != lease.Token || holding.Remaining > lease.TTL {

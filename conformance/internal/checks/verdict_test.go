@@ -335,3 +335,27 @@ func TestFatalFailureEndsWaitingGoroutines(t *testing.T) {
 		}
 	})
 }
+
+func TestLoadChecksWarnUnlessStrict(t *testing.T) {
+	t.Parallel()
+	for _, c := range []struct {
+		strict  bool
+		class   Class
+		outcome Outcome
+		summary string
+	}{
+		{false, Liveness, Passed, "No safety violation found.\nWarning: load: too much"},
+		{true, Liveness, Failed, "liveness: load"},
+		{false, Exclusion, Failed, "exclusion: load"},
+	} {
+		s := newTestSuite(t, memory())
+		s.StrictLoad = c.strict
+		r := s.run(t.Context(), check{name: "load", advisory: true, run: func(t *trial) {
+			t.Errorf(c.class, "too much:\ndetails")
+		}})
+		saw(t, r, c.outcome, "details")
+		if got := Summarize([]Result{r}); !strings.HasSuffix(got, c.summary) && !strings.Contains(got, c.summary+"\n") {
+			t.Errorf("%+v: the summary is %q", c, got)
+		}
+	}
+}

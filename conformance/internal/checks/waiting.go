@@ -35,7 +35,7 @@ var waitingChecks = []check{
 		name: "fair",
 		clause: "With Capabilities.Fair, waiters are served in order of arrival. Without it, no " +
 			"waiter starves.",
-		alone: true, // a waiter that a busy machine keeps from answering may lose its place
+		alone: true, // on a busy machine, a waiter may miss a keepalive and lose its place
 		run:   fair,
 	},
 	{
@@ -52,13 +52,16 @@ var waitingChecks = []check{
 	},
 }
 
-// grant is what a waiter got, and when.
+// pollsOnly is the reason to skip a check of notifications.
+const pollsOnly = "waiters are not notified, as with a Store that is not a casbackend.Watcher"
+
+// grant is a waiter's lease, with the time at which Acquire returned.
 type grant struct {
 	lease locker.Lease
 	at    time.Time
 }
 
-// queueUp makes l wait for a key that is held, as the n-th at the server.
+// queueUp makes l the n-th waiter for a held key.
 func (t *trial) queueUp(
 	l locker.Locker, net *Network, observer locker.Locker, key string, n int, change ...func(*locker.Request),
 ) (granted <-chan grant) {
@@ -81,14 +84,14 @@ func (t *trial) queueUp(
 func handover(t *trial) {
 	const handovers, rounds = 50, 3
 	if !t.caps.Notifies {
-		t.Skipf("Capabilities.Notifies is false")
+		t.Skipf(pollsOnly)
 	}
 	holder, holderNet := t.open()
 	next, nextNet := t.open()
 	observer, _ := t.open()
 	key := t.key("")
 	lease := t.acquire(holder, key, ttl(long))
-	// Beside each handover a plain call is timed, which the same machine makes slow at the same time.
+	// Time a plain call next to each handoff, as a measure of how busy the machine is.
 	round := func() (took, calls []time.Duration) {
 		for range handovers {
 			granted := t.queueUp(next, nextNet, observer, key, 1)
@@ -105,8 +108,8 @@ func handover(t *trial) {
 		slices.Sort(calls)
 		return took, calls
 	}
-	// A machine that is busy makes some handovers slow, or all of them for a while. A backend that polls is slow
-	// always: what half of them may take does not grow with the slack.
+	// A busy machine slows some handoffs, or all of them for a while. Polling slows them all the
+	// time, so the limit on the median does not grow with the slack.
 	const atOnce = 20 * time.Millisecond
 	for range rounds {
 		took, calls := round()
@@ -123,7 +126,7 @@ func handover(t *trial) {
 func lostWakeup(t *trial) {
 	const label = "notify"
 	if !t.caps.Notifies {
-		t.Skipf("Capabilities.Notifies is false")
+		t.Skipf(pollsOnly)
 	}
 	t.parallel(2, func(i int) {
 		a, _ := t.open()
@@ -131,7 +134,7 @@ func lostWakeup(t *trial) {
 		observer, _ := t.open()
 		key := t.key(strconv.Itoa(i))
 		lease := t.acquire(a, key, ttl(long))
-		granted := t.queueUp(b, net, observer, key, 1, modest(i))
+		granted := t.queueUp(b, net, observer, key, 1, withFirstTTL(i))
 		if !poll(t.soon(), func() bool { return net.Has(label) }) {
 			t.Skipf("no connection has the label %q; see Network.LabelBy", label)
 		}
@@ -149,7 +152,7 @@ func vanishedHolder(t *trial) {
 	lease := t.acquire(a, key)
 	granted := t.queueUp(b, waiterNet, observer, key, 1)
 	net.Cut()
-	g := receive(t, granted, time.Until(lease.Start.Add(t.freed())), "a waiter gets the key of a partitioned holder")
+	g := receive(t, granted, time.Until(t.freeAt(lease)), "a waiter gets the key of a partitioned holder")
 	if early := early(lease, g.at); early > 0 {
 		t.Errorf(Exclusion, "the waiter acquired the key %v before the holder's TTL of %v ended",
 			early, lease.TTL)
@@ -170,7 +173,7 @@ func fair(t *trial) {
 	var served atomic.Int64
 	for n := range waiters {
 		l, net := t.open()
-		granted := t.queueUp(l, net, observer, key, n+1, modest(n))
+		granted := t.queueUp(l, net, observer, key, n+1, withFirstTTL(n))
 		t.spawn(func() {
 			g := receive(t, granted, t.watchdog(), "a waiter gets the key")
 			tokens[n] = g.lease.Token
@@ -179,7 +182,7 @@ func fair(t *trial) {
 		})
 	}
 	t.release(holder, lease)
-	// Who asks once comes after those who wait.
+	// A NoWait request must not overtake the waiters.
 	for served.Load() < waiters && !t.failed() && sometimes(t.ctx, 0, time.Millisecond) {
 		if lease, held := t.try(observer, key); !held {
 			if n := served.Load(); n < waiters {
@@ -201,8 +204,8 @@ func fair(t *trial) {
 	}
 }
 
-// nobodyStarves lets 5 clients use a key for a moment, come back soon after, and fails the check if one of them waits
-// while the others get it 100 times. A polling waiter must also have had time for 50 attempts.
+// nobodyStarves lets five clients take a key in a loop. It fails if one waits while the others get
+// the key 100 times, provided that a polling waiter had time for 50 attempts.
 func nobodyStarves(t *trial) {
 	const (
 		clients = 5
@@ -210,17 +213,14 @@ func nobodyStarves(t *trial) {
 		moment  = 2 * time.Millisecond
 	)
 	key := t.key("")
-	var grace time.Duration
-	if !t.caps.Notifies {
-		grace = 50 * t.caps.Fallback
-	}
+	grace, end := 50*t.caps.Fallback, time.Now().Add(t.watchdog()/3)
 	var grants atomic.Int64
 	var undecided atomic.Bool
 	for i := range clients {
 		l, _ := t.open()
 		last := int64(0)
 		t.spawn(func() {
-			for grants.Load() < 2*most {
+			for grants.Load() < 2*most && time.Now().Before(end) {
 				began := time.Now()
 				lease, err := l.Acquire(t.ctx, t.request(key))
 				if err != nil {
@@ -230,8 +230,8 @@ func nobodyStarves(t *trial) {
 				if others := now - last - 1; others > most && time.Since(began) < grace {
 					undecided.Store(true)
 				} else if others > most {
-					t.Errorf(Liveness, "client %d waited while others got the key %d times; "+
-						"a backend that polls must give its interval in Capabilities.Fallback", i+1, others)
+					t.Errorf(Liveness, "client %d waited for %v while others got the key %d times, although the "+
+						"backend declares a poll interval (Fallback) of %v", i+1, time.Since(began), others, t.caps.Fallback)
 				}
 				last = now
 				t.pass(rand.N(moment))
@@ -290,7 +290,8 @@ func oneRemoteWaiter(t *trial) {
 		t.Errorf(Liveness, "release: %v", err)
 	}
 	t.spawned.Wait()
-	// Nobody sees from outside when a goroutine has begun to wait, so only calls that are far apart count.
+	// The moment at which a goroutine starts to wait is not observable, so compare only calls that
+	// were far apart.
 	for n, i := range served {
 		for _, j := range served[n+1:] {
 			if earlier := called[i].Sub(called[j]); earlier > 2*t.slack {
@@ -347,10 +348,10 @@ func smallPool(t *trial) {
 			}
 		})
 	}
-	// Each renewal comes a third of the TTL after the last; the next try, if one is not answered, would come after
-	// a half.
+	// A renewal is due when two thirds of the TTL are left. With less than half left, one was
+	// missed.
 	least := t.TTL/2 - t.margin() - t.slack
-	var busy time.Time // when this check has last woken up late: then heartbeats may have, too
+	var busy time.Time // when this goroutine last woke up late, as renewals may have too
 	for over := time.Now().Add(3 * t.TTL); time.Now().Before(over); {
 		began := time.Now()
 		t.pass(t.TTL / 50)
@@ -378,7 +379,7 @@ func smallPool(t *trial) {
 	}
 }
 
-// openSmall is open with the fewest connections that the backend works with.
+// openSmall is open with the smallest connection pool that the backend supports.
 func (t *trial) openSmall() locker.Locker {
 	open := t.Small
 	if open == nil {

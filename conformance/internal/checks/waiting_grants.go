@@ -10,7 +10,7 @@ import (
 	"github.com/locker/locker"
 )
 
-// waitedChecks check the grants for which somebody had to wait, and requests that are withdrawn while they wait.
+// waitedChecks cover leases that are granted after a wait, and waits that are withdrawn.
 var waitedChecks = []check{
 	{
 		name: "waited-grant",
@@ -40,15 +40,15 @@ func waitedGrant(t *trial) {
 		waiter, net := t.open()
 		key := t.key(strconv.Itoa(i))
 		held := t.acquire(holder, key, ttl(long))
-		granted := t.queueUp(waiter, net, observer, key, 1, modest(i/8))
+		granted := t.queueUp(waiter, net, observer, key, 1, withFirstTTL(i/8))
 		if i%2 == 0 {
-			net.Delay(t.TTL/10, t.TTL/10) // the news of the grant takes its time
+			net.Delay(t.TTL/10, t.TTL/10) // delays the notification
 		}
-		t.pass(t.TTL * time.Duration(1+i%4) / 4) // much of a timer that began with the wait would be over
+		t.pass(t.TTL * time.Duration(1+i%4) / 4) // uses up a timer that wrongly started with the wait
 		t.release(holder, held)
 		g := receive(t, granted, max(t.caps.Fallback+t.slack, t.freed())+t.TTL/2, "a waiter gets the key that was released")
 		//nolint:staticcheck // existing backends may still honor FirstTTL
-		if least := cmp.Or(t.request(key, modest(i/8)).FirstTTL, t.TTL); g.lease.TTL < least {
+		if least := cmp.Or(t.request(key, withFirstTTL(i/8)).FirstTTL, t.TTL); g.lease.TTL < least {
 			t.Errorf(Hygiene, "the lease has a TTL of %v, want at least %v", g.lease.TTL, least)
 		}
 		if i >= 10 {
@@ -70,7 +70,7 @@ func withdrawnWhileWaiting(t *trial) {
 	t.parallel(4, func(i int) {
 		held := t.acquire(holder, t.key(strconv.Itoa(i)), ttl(long))
 		req := t.request(held.Key, ttl(long))
-		ctx, cancel := t.timeout(2 * (t.TTL + t.slack)) // nothing says that the wait must end before its ctx does
+		ctx, cancel := t.timeout(2 * (t.TTL + t.slack)) // a withdrawn wait need not return before its context ends
 		defer cancel()
 		answer := make(chan error, 1)
 		before := t.beforeWait(observer, held.Key, l, net)
@@ -89,10 +89,11 @@ func withdrawnWhileWaiting(t *trial) {
 	})
 }
 
-// wakeUpsReturn breaks the link of a waiter while a wake-up is on its way, and gives it time to listen again.
+// wakeUpsReturn breaks a waiter's connections while a notification is in flight. Later handoffs
+// must become prompt again.
 func wakeUpsReturn(t *trial) {
 	if !t.caps.Notifies {
-		t.Skipf("Capabilities.Notifies is false")
+		t.Skipf(pollsOnly)
 	}
 	holder, _ := t.open()
 	observer, _ := t.open()
@@ -116,7 +117,7 @@ func wakeUpsReturn(t *trial) {
 
 	const inACheck = 3
 	atOnce := 3*t.rtt + t.slack
-	patience := 5*max(t.TTL, t.caps.Fallback) + t.slack
+	timeout := 5*max(t.TTL, t.caps.Fallback) + t.slack
 	took := func() time.Duration {
 		lease := t.acquire(holder, t.key("after"), ttl(long))
 		before, granted := asked(net), make(chan grant, 1)
@@ -143,8 +144,8 @@ func wakeUpsReturn(t *trial) {
 		if good++; last > atOnce {
 			good = 0
 		}
-		if good == 0 && time.Since(begun) > patience {
-			t.Fatalf(Liveness, "%v after the network healed, a handoff still takes %v", patience, last)
+		if good == 0 && time.Since(begun) > timeout {
+			t.Fatalf(Liveness, "%v after the network healed, a handoff still takes %v", timeout, last)
 		}
 	}
 }

@@ -10,39 +10,41 @@ import (
 	"time"
 )
 
-// conn is the client's end of a connection. Two pumps carry the bytes between it and the real connection behind it;
-// they outlive the client's Close, because what it has written may still be on its way.
+// conn is the client's end of a connection. Two goroutines, the pumps, copy data between it and the
+// real connection. They outlive Close, because written data may still be in flight.
 type conn struct {
 	net  *Network
 	real net.Conn
 
-	// Everything below belongs to net.mu.
+	// net.mu guards the fields below.
 	changed    *sync.Cond // what the connection's pumps, reads and writes wait for
 	label      string
 	up, down   []*packet
 	queued     int   // bytes in up
 	closed     bool  // by the client
-	broken     error // ends both directions at once
-	refused    bool  // the server takes no more bytes
-	pumps      int   // that still run
-	landing    int   // packets that Land let through and the server has not got yet
-	unanswered bool  // the server has got them and not answered
-	silent     bool  // the server has ended the connection: it answers nothing more
+	broken     error // set by a reset; ends both directions
+	refused    bool  // a write to the server has failed
+	pumps      int   // still running
+	landing    int   // packets that Land has released and the server has yet to receive
+	unanswered bool  // the server has received them and not replied
+	silent     bool  // the server has closed the connection
+	replied    bool  // the server has sent something since Land
+	silenced   bool  // by Silence, until Heal
 	swallow    chan struct{}
 
 	readBy, writeBy       time.Time
 	readTimer, writeTimer *time.Timer
 }
 
-// packet is what one write or read carried, or the end of the stream.
+// packet is the data of one write or read, or the end of the stream.
 type packet struct {
 	flight  flight
 	data    []byte
 	end     error         // instead of data
-	swallow chan struct{} // what SwallowReply had armed when it was sent
+	swallow chan struct{} // Network.swallow when it was sent
 }
 
-// window is how much a client can write while nothing is delivered, about as much as a kernel would take.
+// window is how much a client can write while nothing is delivered, like a kernel's send buffer.
 const window = 4 << 20
 
 // Connect routes an established connection through the Network.
@@ -56,12 +58,13 @@ func (n *Network) Connect(real net.Conn) (net.Conn, error) {
 	c := &conn{net: n, real: real, changed: sync.NewCond(&n.mu), pumps: 2}
 	n.conns[c] = true
 	n.stats.Dials++
+	n.servers[real.RemoteAddr().String()] = true
 	n.started.Go(c.pumpUp)
 	n.started.Go(c.pumpDown)
 	return c, nil
 }
 
-// Read waits for what the server has sent.
+// Read waits for data from the server.
 func (c *conn) Read(b []byte) (int, error) {
 	c.net.mu.Lock()
 	defer c.net.mu.Unlock()
@@ -69,7 +72,7 @@ func (c *conn) Read(b []byte) (int, error) {
 		if err := c.usable("read", c.readBy); err != nil || len(b) == 0 {
 			return 0, err
 		}
-		if len(c.down) > 0 && c.net.arrives(&c.down[0].flight) {
+		if len(c.down) > 0 && !c.silenced && c.net.arrives(&c.down[0].flight) {
 			p := c.down[0]
 			if p.end != nil {
 				return 0, p.end
@@ -85,7 +88,7 @@ func (c *conn) Read(b []byte) (int, error) {
 	}
 }
 
-// Write sends b on its way; like a kernel it does not wait for its arrival.
+// Write queues b. Like a socket, it does not wait for delivery.
 func (c *conn) Write(b []byte) (int, error) {
 	n := c.net
 	n.mu.Lock()
@@ -114,7 +117,7 @@ func (c *conn) Write(b []byte) (int, error) {
 	return len(b), nil
 }
 
-// Close ends the connection for the client. What was written before still goes its way, and then the news of the end.
+// Close closes the client's end. The server receives the queued data first, and then the close.
 func (c *conn) Close() error {
 	n := c.net
 	n.mu.Lock()
@@ -134,7 +137,7 @@ func (c *conn) Close() error {
 	return nil
 }
 
-// usable is the error of a call that cannot go on.
+// usable returns the error, if any, with which a read or write must fail.
 func (c *conn) usable(op string, by time.Time) error {
 	switch {
 	case c.closed:
@@ -154,13 +157,14 @@ func (c *conn) opError(op string, err error) error {
 	return &net.OpError{Op: op, Net: c.RemoteAddr().Network(), Source: c.LocalAddr(), Addr: c.RemoteAddr(), Err: err}
 }
 
-// ReadsOnAfterDeadline tells clients that rely on it, and do so with sockets only, that a read which a deadline has ended can be made again.
+// ReadsOnAfterDeadline tells drivers that look for this method that, as on a socket, a read can be
+// repeated after its deadline has passed.
 func (c *conn) ReadsOnAfterDeadline() {}
 
-// LocalAddr is that of the real connection.
+// LocalAddr returns the address of the real connection.
 func (c *conn) LocalAddr() net.Addr { return c.real.LocalAddr() }
 
-// RemoteAddr is that of the real connection.
+// RemoteAddr returns the address of the real connection.
 func (c *conn) RemoteAddr() net.Addr { return c.real.RemoteAddr() }
 
 // SetDeadline sets both deadlines.
@@ -171,10 +175,10 @@ func (c *conn) SetDeadline(t time.Time) error {
 	return c.SetWriteDeadline(t)
 }
 
-// SetReadDeadline ends reads at t, those that wait already too.
+// SetReadDeadline sets the deadline for pending and future reads.
 func (c *conn) SetReadDeadline(t time.Time) error { return c.setDeadline(&c.readBy, &c.readTimer, t) }
 
-// SetWriteDeadline ends writes at t.
+// SetWriteDeadline sets the deadline for pending and future writes.
 func (c *conn) SetWriteDeadline(t time.Time) error {
 	return c.setDeadline(&c.writeBy, &c.writeTimer, t)
 }
@@ -188,7 +192,7 @@ func (c *conn) setDeadline(by *time.Time, timer **time.Timer, t time.Time) error
 	}
 	if *by = t; !t.IsZero() {
 		left := time.Until(t)
-		*by = time.Now().Add(left) // on the monotonic clock, and read first: the timer does not fire before it
+		*by = time.Now().Add(left) // monotonic, and read first, so that the timer cannot fire before it
 		if *timer == nil {
 			*timer = time.AfterFunc(left, n.waker(c.changed))
 		} else {
@@ -199,9 +203,10 @@ func (c *conn) setDeadline(by *time.Time, timer **time.Timer, t time.Time) error
 	return nil
 }
 
-// land lets through what is held now, but not the end of the stream: many servers drop the requests of a client that
-// they see go.
+// land releases the held packets, but not a close: many servers drop the requests of a client that
+// has disconnected.
 func (c *conn) land() {
+	c.replied = false
 	for _, p := range c.up {
 		if p.end == nil && !p.flight.landed {
 			p.flight.landed = true
@@ -211,10 +216,10 @@ func (c *conn) land() {
 	c.changed.Broadcast()
 }
 
-// answered is true if all that has landed has reached the server, and it has answered.
+// answered reports whether the server has received all landed packets and replied.
 func (c *conn) answered() bool { return c.landing == 0 && !c.unanswered }
 
-// reset ends the connection at once, for both sides.
+// reset ends the connection immediately, at both ends.
 func (c *conn) reset(why error) {
 	if c.broken != nil {
 		return
@@ -223,7 +228,7 @@ func (c *conn) reset(why error) {
 	c.up, c.down = nil, nil
 	c.landing, c.unanswered = 0, false
 	if tcp, ok := c.real.(*net.TCPConn); ok {
-		_ = tcp.SetLinger(0) // the server gets a reset, not an end; if it cannot, an end must do
+		_ = tcp.SetLinger(0) // send RST; if this fails, FIN will do
 	}
 	_ = c.real.Close()
 	c.changed.Broadcast()
@@ -242,13 +247,13 @@ func (c *conn) pumpUp() {
 			return
 		}
 		if _, err := c.real.Write(p.data); err != nil {
-			c.refuse() // and what the server has said before can still be read
+			c.refuse() // earlier replies can still be read
 			return
 		}
 	}
 }
 
-// nextUp waits for a packet that arrives. It is nil when the connection is broken.
+// nextUp waits for the next packet that reaches the server. It returns nil after a reset.
 func (c *conn) nextUp() *packet {
 	n := c.net
 	n.mu.Lock()
@@ -257,7 +262,7 @@ func (c *conn) nextUp() *packet {
 		if c.broken != nil {
 			return nil
 		}
-		if len(c.up) > 0 && n.arrives(&c.up[0].flight) {
+		if len(c.up) > 0 && !c.silenced && n.arrives(&c.up[0].flight) {
 			p := c.up[0]
 			c.up = c.up[1:]
 			c.queued -= len(p.data)
@@ -289,7 +294,7 @@ func (c *conn) pumpDown() {
 	}
 }
 
-// fromServer starts a packet's way down. It is false when the connection is at its end.
+// fromServer queues a packet for the client. It returns false after a reset.
 func (c *conn) fromServer(p *packet) bool {
 	n := c.net
 	n.mu.Lock()
@@ -303,6 +308,7 @@ func (c *conn) fromServer(p *packet) bool {
 	}
 	if p.end == nil {
 		n.stats.Replies++
+		c.replied = true
 		if swallow := c.swallow; n.swallows(swallow) {
 			time.AfterFunc(muteFor, func() {
 				n.mu.Lock()
@@ -319,7 +325,7 @@ func (c *conn) fromServer(p *packet) bool {
 	return true
 }
 
-// refuse remembers that the server cannot be written to.
+// refuse records that a write to the server has failed.
 func (c *conn) refuse() {
 	c.net.mu.Lock()
 	defer c.net.mu.Unlock()
@@ -329,7 +335,7 @@ func (c *conn) refuse() {
 	c.changed.Broadcast()
 }
 
-// pumpEnds forgets the connection after its last pump.
+// pumpEnds removes the connection when its last pump ends.
 func (c *conn) pumpEnds() {
 	c.net.mu.Lock()
 	defer c.net.mu.Unlock()

@@ -13,34 +13,34 @@ import (
 	"time"
 )
 
-// Network is one client's link to its servers, and the place where faults are injected. Connections are made with
-// DialContext or Dial; a backend without connections is wrapped with Wrap. A fault holds for all connections, those
-// made later too, until Heal. It is safe for concurrent use.
+// Network carries one client's traffic and injects faults into it. conformance.Network documents
+// its exported methods in full. It is safe for concurrent use.
 //
-// A link behaves like TCP: nothing that a client has written is lost by a fault that passes. What could not be
-// delivered arrives after Heal, also when its sender has given up and closed the connection meanwhile: that is how
-// requests arrive late on real networks.
+// As with TCP, a temporary fault loses no data. Blocked requests are delivered after Heal, even if
+// the sender has closed the connection. That is how requests arrive late on real networks.
 type Network struct {
-	mu      sync.Mutex // of everything below, and of the connections and calls
-	changed *sync.Cond // what dials and AwaitRequest wait for; each connection and call has one of its own
-	wakeUps int        // of waiting goroutines, to see that a packet wakes nobody whom it does not concern
+	mu      sync.Mutex // guards the fields below, and those of the connections and calls
+	changed *sync.Cond // for dials, pollers and AwaitRequest; each connection and call has its own
+	wakeUps int        // counted so that tests can detect needless ones
 	faults  faults
-	swallow chan struct{} // not nil: SwallowReply is armed; closed when it has happened
-	deaf    chan struct{} // not nil: that one has dropped a reply, and drops all others until it resets the link
+	swallow chan struct{} // set while SwallowReply is armed; closed after the reset
+	deaf    chan struct{} // that channel, from the first dropped reply until the reset
 	closed  bool
 
 	observer func(event string)
 	labelBy  func(written []byte) string
-	gates    map[string]bool // the labels that have a Gate
-	conns    map[*conn]bool  // until both their pumps have ended
-	calls    map[*call]bool  // of wrapped Lockers, until they have ended at the server
-	late     []func() error  // what Close still has to close
+	gates    map[string]bool                   // the labels that have a Gate
+	conns    map[*conn]bool                    // until both of their pumps have ended
+	calls    map[*call]bool                    // of wrapped Lockers, until the backend has returned
+	pollers  map[*context.CancelCauseFunc]bool // wrapped waiters that a partition interrupts
+	late     []func() error                    // Close calls that were deferred to the Network's Close
+	servers  map[string]bool                   // the addresses of all connections so far
 	stats    Stats
 	naming   []*naming
 	started  sync.WaitGroup // pumps and calls
 }
 
-// faults are the conditions of a link.
+// faults are the current conditions of a Network.
 type faults struct {
 	cut, hung, held bool
 	repliesHeld     bool
@@ -48,10 +48,9 @@ type faults struct {
 	up, down        time.Duration
 }
 
-// Stats counts what went over a link. Writes of the client are requests, reads of answers are replies; so are the
-// calls of a wrapped Locker, with the bytes of their key and ID.
+// Stats mirrors conformance.Stats.
 type Stats struct {
-	BytesUp, BytesDown int64 // that the client has sent, and that have reached it
+	BytesUp, BytesDown int64 // sent and received by the client
 	Requests, Replies  int64
 	Dials              int // connections made
 	Open               int // connections that the client has not closed
@@ -63,24 +62,26 @@ type naming struct {
 	count int64
 }
 
-// flight is a packet's way in one direction.
+// flight is the trip of one packet in one direction.
 type flight struct {
 	label   string
 	up      bool
-	due     time.Time // it arrives no earlier
+	due     time.Time // the earliest arrival
 	landed  bool      // Land lets it through
 	stepped bool      // Step lets it through
 	seq     int64     // orders the requests of all connections
 }
 
-// NewNetwork makes a link without faults. Close it after use.
+// NewNetwork returns a Network with no faults. The caller must close it.
 func NewNetwork() *Network {
 	n := &Network{gates: make(map[string]bool), conns: make(map[*conn]bool), calls: make(map[*call]bool)}
+	n.pollers = make(map[*context.CancelCauseFunc]bool)
+	n.servers = make(map[string]bool)
 	n.changed = sync.NewCond(&n.mu)
 	return n
 }
 
-// DialContext connects to a server, as net.Dialer's does.
+// DialContext connects to a server, like net.Dialer.DialContext.
 func (n *Network) DialContext(ctx context.Context, network, addr string) (net.Conn, error) {
 	if err := n.reach(ctx); err != nil {
 		return nil, &net.OpError{Op: "dial", Net: network, Err: err}
@@ -93,13 +94,13 @@ func (n *Network) DialContext(ctx context.Context, network, addr string) (net.Co
 	return n.Connect(real)
 }
 
-// Dial connects to a TCP server: DialContext in the shape that gRPC wants.
+// Dial connects to a TCP server. It has the signature that gRPC expects.
 func (n *Network) Dial(ctx context.Context, addr string) (net.Conn, error) {
 	return n.DialContext(ctx, "tcp", addr)
 }
 
-// reach waits until a server can be reached: a connection is made where a packet goes there and back. Servers that
-// hang accept connections, too.
+// reach waits for the round trip of a TCP handshake. A partition blocks it, but a hung server does
+// not.
 func (n *Network) reach(ctx context.Context) error {
 	defer context.AfterFunc(ctx, n.waker(n.changed))()
 	n.mu.Lock()
@@ -118,17 +119,15 @@ func (n *Network) reach(ctx context.Context) error {
 	}
 }
 
-// LabelBy gives connections labels, so that Cut can tell them apart. The function gets what a client writes, write by
-// write, until it answers something else than "". Rows know the label "notify": of connections that carry wake-ups and
-// no requests. It must not call the Network.
+// LabelBy labels connections so that Cut can select them. The function is called with each write on
+// a connection until it returns a label. It must not call the Network.
 func (n *Network) LabelBy(label func(written []byte) string) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	n.labelBy = label
 }
 
-// Gate is for a backend without connections that can lose a wake-up: passes tells whether a packet with this label
-// gets through at the moment.
+// Gate returns a function that reports whether a packet with the label would be delivered now.
 func (n *Network) Gate(label string) (passes func() bool) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -140,7 +139,7 @@ func (n *Network) Gate(label string) (passes func() bool) {
 	}
 }
 
-// Has is true if a Gate or an open connection has the label.
+// Has reports whether a Gate or an open connection has the label.
 func (n *Network) Has(label string) bool {
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -152,8 +151,8 @@ func (n *Network) Has(label string) bool {
 	return n.gates[label]
 }
 
-// Cut lets every packet vanish, both ways, the end of a connection included: to the server a client that is cut and
-// closes its connections has vanished half-open. Dials wait. With labels, only connections with one of them are cut.
+// Cut blocks all packets in both directions, including the close of a connection, and blocks dials.
+// If labels are given, only those connections are cut.
 func (n *Network) Cut(labels ...string) {
 	n.report("network cut")
 	n.change(func(f *faults) {
@@ -167,28 +166,45 @@ func (n *Network) Cut(labels ...string) {
 	})
 }
 
-// Hang makes the servers look stopped: they accept connections and bytes, and nothing happens.
+// Hang makes the servers appear frozen: they accept connections and data but do nothing.
 func (n *Network) Hang() {
 	n.report("server hangs")
 	n.change(func(f *faults) { f.hung = true })
 }
 
-// Delay makes each packet take that long, to the server and from it.
+// Silence stops all traffic on the existing connections, as a firewall does when it forgets them.
+// New connections work.
+func (n *Network) Silence() {
+	n.report("existing connections go silent")
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	for c := range n.conns {
+		c.silenced = true
+	}
+}
+
+// Servers returns the number of addresses that the client has connected to.
+func (n *Network) Servers() int {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	return len(n.servers)
+}
+
+// Delay sets the latency of each packet to the server (up) and from it (down).
 func (n *Network) Delay(up, down time.Duration) {
 	n.report("network delayed")
 	n.change(func(f *faults) { f.up, f.down = up, down })
 }
 
-// Hold keeps all requests on their way from now on; replies arrive.
+// Hold blocks requests from now on. Replies are still delivered.
 func (n *Network) Hold() {
 	n.report("requests held back")
 	n.change(func(f *faults) { f.held = true })
 }
 
-// Land delivers the requests that are held so far, also those whose senders have given up, and returns when each
-// connection that carried one has been answered. Requests made later are held as before. A connection may have carried
-// nothing that is answered, such as the acknowledgement of a ping: once another one was answered it is not waited for
-// any longer than muteFor.
+// Land delivers the requests that Hold has blocked so far, and waits for a reply on each connection
+// involved. A keepalive may get no reply, so once any reply has come it waits only muteFor for the
+// rest.
 func (n *Network) Land(ctx context.Context) error {
 	n.report("held requests delivered")
 	defer context.AfterFunc(ctx, func() {
@@ -209,7 +225,7 @@ func (n *Network) Land(ctx context.Context) error {
 		mute := n.after(muteFor, c.changed)
 		for !c.answered() && ctx.Err() == nil {
 			if !mute.After(time.Now()) {
-				if c.landing == 0 && slices.ContainsFunc(landing, (*conn).answered) {
+				if c.landing == 0 && slices.ContainsFunc(landing, func(c *conn) bool { return c.replied || c.answered() }) {
 					break
 				}
 				mute = n.after(muteFor, c.changed)
@@ -225,11 +241,10 @@ func (n *Network) Land(ctx context.Context) error {
 	return ctx.Err()
 }
 
-// muteFor is how long a server may take to answer a request, when it has answered on another connection or
-// acknowledged something.
+// muteFor is how long to wait for a reply from a server that is known to be responsive.
 const muteFor = 100 * time.Millisecond
 
-// Reset resets every connection now, for both sides and also where it is cut; new ones can be made.
+// Reset resets every connection at both ends, even during a Cut. New connections can be made.
 func (n *Network) Reset() {
 	n.report("connections reset")
 	n.mu.Lock()
@@ -246,13 +261,12 @@ func (n *Network) reset() {
 	}
 }
 
-// SwallowReply drops the reply to a request that is sent from now on, after the server has acted on it, and resets the
-// link then: a stream of bytes with a hole would be another fault. The channel is closed when it has happened.
+// SwallowReply drops the reply to the next request, resets the connections, and then closes the
+// returned channel. The reset is needed because a TCP stream cannot have a gap.
 //
-// Nobody can tell replies apart here. The first may be what a transport says of its own accord, such as the
-// acknowledgement of a ping, when the server has not acted yet: so from the first on nothing arrives from any server,
-// and the reset comes muteFor later. On a connection on which an earlier request is still unanswered, it may be that one's
-// reply which is dropped, and the new request may not have arrived.
+// The first packet from the server may be only an acknowledgment, so all replies are dropped for
+// muteFor before the reset. If an earlier request is outstanding on the same connection, its reply
+// may be the one dropped, and the new request may not arrive.
 func (n *Network) SwallowReply() (swallowed <-chan struct{}) {
 	n.report("next reply will be dropped")
 	n.mu.Lock()
@@ -261,8 +275,8 @@ func (n *Network) SwallowReply() (swallowed <-chan struct{}) {
 	return n.swallow
 }
 
-// swallows is true for the first reply to a request that was sent with this swallow, if it is armed still. From then on
-// the link is deaf.
+// swallows reports whether a reply is the first to a request that was sent while swallow was armed.
+// If so, the Network drops all replies from now on.
 func (n *Network) swallows(swallow chan struct{}) bool {
 	if swallow == nil || swallow != n.swallow {
 		return false
@@ -271,7 +285,7 @@ func (n *Network) swallows(swallow chan struct{}) bool {
 	return true
 }
 
-// swallowed resets the link that this swallow has made deaf, if it is so still.
+// swallowed completes a SwallowReply with the reset, unless that has happened already.
 func (n *Network) swallowed(swallow chan struct{}) {
 	if swallow == nil || swallow != n.deaf {
 		return
@@ -281,14 +295,18 @@ func (n *Network) swallowed(swallow chan struct{}) {
 	close(swallow)
 }
 
-// Heal undoes all faults. What was kept back arrives.
+// Heal removes all faults and delivers the blocked packets.
 func (n *Network) Heal() {
-	n.report("network healed")
+	n.report(Healed)
 	n.change(func(f *faults) { *f = faults{} })
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	n.swallow = nil
 	n.swallowed(n.deaf)
+	for c := range n.conns {
+		c.silenced = false
+		c.changed.Broadcast()
+	}
 	for c := range n.calls {
 		if c.abandoned && c.arrived {
 			c.ctx.end(context.Canceled)
@@ -296,7 +314,7 @@ func (n *Network) Heal() {
 	}
 }
 
-// Stats counts what has gone over the link so far.
+// Stats returns the traffic counts so far.
 func (n *Network) Stats() Stats {
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -309,8 +327,7 @@ func (n *Network) Stats() Stats {
 	return stats
 }
 
-// Naming counts the requests that contain text, from now on: those that name a key, for example. It looks at each write
-// of the client alone, and sees nothing in what is encrypted or hashed.
+// Naming starts counting the requests that contain text. It examines each write separately.
 func (n *Network) Naming(text string) (requests func() int64) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -323,7 +340,7 @@ func (n *Network) Naming(text string) (requests func() int64) {
 	}
 }
 
-// Close ends all connections and calls, and waits for everything that the Network has started.
+// Close ends all connections and calls, and waits for the Network's goroutines.
 func (n *Network) Close() error {
 	n.mu.Lock()
 	n.closed = true
@@ -349,10 +366,15 @@ func (n *Network) change(set func(*faults)) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	set(&n.faults)
+	if n.down() {
+		for interrupt := range n.pollers {
+			(*interrupt)(errPartitioned)
+		}
+	}
 	n.wakeAll()
 }
 
-// wakeAll makes every waiting goroutine look again: for what concerns the whole link.
+// wakeAll wakes every waiting goroutine, after a change that affects the whole Network.
 func (n *Network) wakeAll() {
 	n.changed.Broadcast()
 	for c := range n.conns {
@@ -363,7 +385,7 @@ func (n *Network) wakeAll() {
 	}
 }
 
-// waker makes those look again who wait for one thing: for timers and the ends of contexts.
+// waker returns a callback for a timer or a context that wakes the waiters of one condition.
 func (n *Network) waker(changed *sync.Cond) func() {
 	return func() {
 		n.mu.Lock()
@@ -378,16 +400,16 @@ func (n *Network) wait(changed *sync.Cond) {
 	n.wakeUps++
 }
 
-// after is the moment in d from now, at which those who wait for the change look again.
+// after returns the time d from now, and wakes the condition's waiters then.
 func (n *Network) after(d time.Duration, changed *sync.Cond) time.Time {
 	due := time.Now().Add(d)
 	if d > 0 {
-		time.AfterFunc(d, n.waker(changed)) // not before due, which was read first
+		time.AfterFunc(d, n.waker(changed)) // due was read first, so the timer cannot fire before it
 	}
 	return due
 }
 
-// takeOff starts a flight under the present delay. Its end is a change.
+// takeOff starts a flight with the current delay, and signals changed when it is due.
 func (n *Network) takeOff(label string, up bool, changed *sync.Cond) flight {
 	if up {
 		return flight{label: label, up: true, seq: n.stats.Requests, due: n.after(n.faults.up, changed)}
@@ -395,15 +417,15 @@ func (n *Network) takeOff(label string, up bool, changed *sync.Cond) flight {
 	return flight{label: label, due: n.after(n.faults.down, changed)}
 }
 
-// passes is true if no fault stops the flight.
+// passes reports whether no fault blocks the flight.
 func (n *Network) passes(f *flight) bool {
 	return !n.faults.cut && !n.faults.hung && !n.faults.cutLabels[f.label] && !n.holds(f)
 }
 
-// arrives is true if the flight is over: nothing stops it and its delay has passed.
+// arrives reports whether the flight is due and not blocked.
 func (n *Network) arrives(f *flight) bool { return n.passes(f) && !f.due.After(time.Now()) }
 
-// countRequest counts one request, whose text is in one or more parts.
+// countRequest counts one request, which consists of the given parts.
 func (n *Network) countRequest(parts ...[]byte) {
 	n.stats.Requests++
 	if n.faults.held {

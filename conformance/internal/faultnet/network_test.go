@@ -10,20 +10,21 @@ import (
 	"sync"
 	"syscall"
 	"testing"
+	"testing/synctest"
 	"time"
 )
 
-// ack is what an echo does not answer.
+// ack is a packet to which an echo does not reply.
 const ack = "ack"
 
-// echo is a server that answers each request with the same bytes, and remembers what it got.
+// echo is a server that returns each request as its reply, and records what it received.
 type echo struct {
 	net.Listener
 	conns sync.WaitGroup
 
 	mu    sync.Mutex
 	got   bytes.Buffer
-	ended []error // how its connections ended: nil for an end, or the error
+	ended []error // how its connections ended: nil for a close, or the error
 }
 
 func newEcho(t *testing.T) *echo {
@@ -66,7 +67,7 @@ func (e *echo) serve(c net.Conn) {
 			return
 		}
 		if string(buffer[:n]) != ack {
-			_, _ = c.Write(buffer[:n]) // the next read tells
+			_, _ = c.Write(buffer[:n]) // the next read reports the error
 		}
 	}
 }
@@ -106,6 +107,18 @@ func dial(t *testing.T, n *Network, e *echo) net.Conn {
 	return c
 }
 
+// pipe is dial without a socket, so that it works on the fake clock of synctest.
+func pipe(t *testing.T, n *Network, e *echo) net.Conn {
+	t.Helper()
+	here, there := net.Pipe()
+	go e.serve(there) // until the Network is closed
+	c, err := n.Connect(here)
+	if err != nil {
+		t.Fatal(err)
+	}
+	return c
+}
+
 // send writes text.
 func send(t *testing.T, c net.Conn, text string) {
 	t.Helper()
@@ -126,7 +139,7 @@ func expect(t *testing.T, c net.Conn, text string) {
 	}
 }
 
-// expectSilence reads nothing for 60 ms.
+// expectSilence verifies that nothing arrives for 60 ms.
 func expectSilence(t *testing.T, c net.Conn) {
 	t.Helper()
 	if err := c.SetReadDeadline(time.Now().Add(60 * time.Millisecond)); err != nil {
@@ -142,7 +155,7 @@ func expectSilence(t *testing.T, c net.Conn) {
 	}
 }
 
-// expectReset reads and finds the connection reset.
+// expectReset verifies that a read fails with a reset.
 func expectReset(t *testing.T, c net.Conn) {
 	t.Helper()
 	if _, err := c.Read(make([]byte, 10)); !errors.Is(err, syscall.ECONNRESET) {
@@ -185,19 +198,21 @@ func TestNetworkCutPassesNoByte(t *testing.T) {
 
 func TestNetworkCutKeepsTheReplyToo(t *testing.T) {
 	t.Parallel()
-	e, n := newEcho(t), newNetwork(t)
-	c := dial(t, n, e)
-	n.Delay(0, 50*time.Millisecond)
-	send(t, c, "asked")
-	within(t, "the server has got the request", func() bool { return e.has("asked") })
-	n.Cut()
-	n.Delay(0, 0)
-	expectSilence(t, c)
-	if down := n.Stats().BytesDown; down != 0 {
-		t.Fatalf("%d bytes count as having come although the link keeps them", down)
-	}
-	n.Heal()
-	expect(t, c, "asked")
+	synctest.Test(t, func(t *testing.T) {
+		e, n := new(echo), newNetwork(t)
+		c := pipe(t, n, e)
+		n.Delay(0, 50*time.Millisecond)
+		send(t, c, "asked")
+		within(t, "the server has got the request", func() bool { return e.has("asked") })
+		n.Cut()
+		n.Delay(0, 0)
+		expectSilence(t, c)
+		if down := n.Stats().BytesDown; down != 0 {
+			t.Fatalf("%d bytes count as having come although the link keeps them", down)
+		}
+		n.Heal()
+		expect(t, c, "asked")
+	})
 }
 
 func TestNetworkCutClientVanishesHalfOpen(t *testing.T) {
@@ -299,7 +314,7 @@ func TestNetworkDelay(t *testing.T) {
 	n.Delay(60*time.Millisecond, 90*time.Millisecond)
 	began := time.Now()
 	send(t, c, "slow")
-	if e.has("slow") {
+	if e.has("slow") && time.Since(began) < 60*time.Millisecond {
 		t.Fatal("the request came without delay")
 	}
 	within(t, "the server has got the request", func() bool { return e.has("slow") })
@@ -374,18 +389,36 @@ func TestNetworkLandIsBoundByItsContext(t *testing.T) {
 
 func TestNetworkLandWaitsForNoAnswerWhereNoneComes(t *testing.T) {
 	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		e, n := new(echo), newNetwork(t)
+		mute, c := pipe(t, n, e), pipe(t, n, e)
+		n.Hold()
+		send(t, mute, ack)
+		send(t, c, "request")
+		ctx, cancel := context.WithTimeout(t.Context(), 5*time.Second)
+		defer cancel()
+		if err := n.Land(ctx); err != nil {
+			t.Fatalf("Land waits for the answer to what is never answered: %v", err)
+		}
+		if !e.has(ack) || !e.has("request") {
+			t.Fatal("Land has returned before all has landed")
+		}
+		expect(t, c, "request")
+	})
+}
+
+func TestNetworkLandWaitsForNoReplyToALaterKeepalive(t *testing.T) {
+	t.Parallel()
 	e, n := newEcho(t), newNetwork(t)
-	mute, c := dial(t, n, e), dial(t, n, e)
+	c := dial(t, n, e)
 	n.Hold()
-	send(t, mute, ack)
 	send(t, c, "request")
+	n.Delay(200*time.Millisecond, 0) // the keepalive arrives after the reply has left
+	send(t, c, ack)
 	ctx, cancel := context.WithTimeout(t.Context(), 5*time.Second)
 	defer cancel()
 	if err := n.Land(ctx); err != nil {
-		t.Fatalf("Land waits for the answer to what is never answered: %v", err)
-	}
-	if !e.has(ack) || !e.has("request") {
-		t.Fatal("Land has returned before all has landed")
+		t.Fatalf("Land waits for a reply to the keepalive: %v", err)
 	}
 	expect(t, c, "request")
 }

@@ -31,7 +31,10 @@ func (n *Network) Step() {
 }
 
 // HoldReplies blocks everything that the servers send. Heal delivers it, and Reset drops it.
-func (n *Network) HoldReplies() { n.change(func(f *faults) { f.repliesHeld = true }) }
+func (n *Network) HoldReplies() {
+	n.report("replies held back")
+	n.change(func(f *faults) { f.repliesHeld = true })
+}
 
 // holds reports whether Hold or HoldReplies blocks f.
 func (n *Network) holds(f *flight) bool {

@@ -31,7 +31,8 @@ func TestNetworkSwallowsTheReplyAfterTheServerHasActed(t *testing.T) {
 	expect(t, again, "third")
 }
 
-// TestNetworkSwallowsMoreThanAnAcknowledgement has a server that says something before it acts and answers.
+// TestNetworkSwallowsMoreThanAnAcknowledgement uses a server that acknowledges a request before it
+// acts.
 func TestNetworkSwallowsMoreThanAnAcknowledgement(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -52,7 +53,7 @@ func TestNetworkSwallowsMoreThanAnAcknowledgement(t *testing.T) {
 	})
 }
 
-// TestNetworkHealEndsASwallow looks for a link that is as good as new.
+// TestNetworkHealEndsASwallow verifies that the Network works normally afterwards.
 func TestNetworkHealEndsASwallow(t *testing.T) {
 	t.Parallel()
 	e, n := newEcho(t), newNetwork(t)

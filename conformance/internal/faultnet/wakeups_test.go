@@ -9,7 +9,7 @@ import (
 	"time"
 )
 
-// woken counts how often waiting goroutines are woken by what f does.
+// woken counts the wakeups of waiting goroutines that f causes.
 func woken(n *Network, f func()) int {
 	count := func() int {
 		n.mu.Lock()
@@ -35,7 +35,7 @@ func TestNetworkPacketWakesOnlyItsConnection(t *testing.T) {
 		if err := c.SetReadDeadline(time.Time{}); err != nil {
 			t.Fatal(err)
 		}
-		readers.Go(func() { _, _ = c.Read(make([]byte, 1)) }) // until the end
+		readers.Go(func() { _, _ = c.Read(make([]byte, 1)) }) // until the connection ends
 	}
 	busy := dial(t, n, e)
 	times := woken(n, func() {

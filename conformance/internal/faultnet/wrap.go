@@ -2,6 +2,7 @@ package faultnet
 
 import (
 	"context"
+	"errors"
 	"net"
 	"sync"
 	"time"
@@ -9,20 +10,17 @@ import (
 	"github.com/locker/locker"
 )
 
-// Wrap puts the Network between a program and a backend that has no network of its own: each Acquire, Extend and
-// Release is one request and one reply. A call whose ctx ends while its request is held returns; the request lands
-// later, and then as a single attempt. A waiter that is cut off goes on waiting at the server.
-//
-// Inspect, List and Break reach the backend past all faults, by Unwrap.
+// Wrap puts the Network in front of a backend that has no connections. Each Acquire, Extend,
+// ExtendBatch and Release becomes one request and one reply. See conformance.Network.Wrap.
 func (n *Network) Wrap(l locker.Locker) locker.Locker { return &wrapped{Locker: l, net: n} }
 
 type wrapped struct {
 	locker.Locker
 	net    *Network
-	closed bool // while the link was down; belongs to net.mu
+	closed bool // Close was called during a fault; guarded by net.mu
 }
 
-// Unwrap is the backend.
+// Unwrap returns the backend. Inspect, List and Break reach it this way and bypass all faults.
 func (w *wrapped) Unwrap() locker.Locker { return w.Locker }
 
 func (w *wrapped) Acquire(ctx context.Context, req locker.Request) (locker.Lease, error) {
@@ -31,9 +29,46 @@ func (w *wrapped) Acquire(ctx context.Context, req locker.Request) (locker.Lease
 	}
 	return w.call(ctx, "acquire", req.Key, req.ID, func(ctx context.Context, late bool) (locker.Lease, error) {
 		req.NoWait = req.NoWait || late
+		if caps := w.Capabilities(); !req.NoWait && !caps.Fair && caps.Fallback > 0 {
+			return w.poll(ctx, req)
+		}
 		return w.Locker.Acquire(ctx, req)
 	})
 }
+
+// poll is a waiting Acquire on a backend that has no queue. Its waiter runs in the client, so it
+// cannot take the key during a partition. poll interrupts it then, and repeats the request afterwards.
+func (w *wrapped) poll(ctx context.Context, req locker.Request) (locker.Lease, error) {
+	n := w.net
+	defer context.AfterFunc(ctx, n.waker(n.changed))()
+	for {
+		attempt, interrupt := context.WithCancelCause(ctx)
+		n.mu.Lock()
+		for n.down() && ctx.Err() == nil {
+			n.wait(n.changed)
+		}
+		n.pollers[&interrupt] = true
+		n.mu.Unlock()
+
+		lease, err := w.Locker.Acquire(attempt, req)
+
+		n.mu.Lock()
+		delete(n.pollers, &interrupt)
+		n.mu.Unlock()
+		interrupt(nil)
+		if err == nil || !errors.Is(context.Cause(attempt), errPartitioned) {
+			return lease, err
+		}
+		if ctx.Err() != nil {
+			return lease, &locker.Error{Op: "acquire", Key: req.Key, Backend: w.Capabilities().Backend, Err: ctx.Err()}
+		}
+	}
+}
+
+var errPartitioned = errors.New("the network is down")
+
+// down reports whether nothing can reach the servers.
+func (n *Network) down() bool { return n.faults.cut || n.faults.hung }
 
 func (w *wrapped) Extend(ctx context.Context, lease locker.Lease) (locker.Lease, error) {
 	return w.call(ctx, "extend", lease.Key, lease.ID, func(ctx context.Context, _ bool) (locker.Lease, error) {
@@ -48,8 +83,8 @@ func (w *wrapped) Release(ctx context.Context, lease locker.Lease) error {
 	return err
 }
 
-// Close closes the backend, by which its waits end; while the link is down it ends the calls at this side, and leaves
-// the rest to the Network's Close.
+// Close closes the backend. During a fault it only ends the calls on the client's side, and the
+// Network's Close closes the backend later.
 func (w *wrapped) Close() error {
 	n := w.net
 	n.mu.Lock()
@@ -75,25 +110,25 @@ type call struct {
 	sent time.Time
 	act  func(ctx context.Context, late bool) (locker.Lease, error)
 
-	// Everything below belongs to net.mu.
+	// net.mu guards the fields below.
 	changed   *sync.Cond // what the caller and serve wait for
 	flight    flight
 	arrived   bool  // at the server
 	done      bool  // the reply has come back
 	abandoned bool  // its caller has given up
-	landing   bool  // Land let it through, and the server has not answered
-	broken    error // the link was reset
+	landing   bool  // Land has released it, and the backend has not returned
+	broken    error // set by a reset
 
 	lease locker.Lease
 	err   error
 }
 
-// call sends a request over the link and waits for the reply, as long as ctx lets it.
+// call sends a request and waits for the reply, or until ctx is done.
 func (w *wrapped) call(
 	ctx context.Context, op, key, id string, act func(context.Context, bool) (locker.Lease, error),
 ) (locker.Lease, error) {
 	if ctx.Err() != nil {
-		return act(ctx, false) // the backend sends nothing for it, and answers as it likes
+		return act(ctx, false) // the backend must refuse this call by itself
 	}
 	n := w.net
 	n.mu.Lock()
@@ -120,7 +155,7 @@ func (w *wrapped) call(
 			return fail(locker.ErrClosed)
 		case ctx.Err() != nil:
 			if n.idle() {
-				c.ctx.end(ctx.Err()) // and the backend's own answer is at hand
+				c.ctx.end(ctx.Err()) // wait for the backend's own result
 				break
 			}
 			if c.arrived && n.passes(&flight{up: true}) {
@@ -133,7 +168,7 @@ func (w *wrapped) call(
 	}
 }
 
-// newCall begins a call, with its flight to the server or from it.
+// newCall starts a call, with a flight to the server or from it.
 func (n *Network) newCall(ctx context.Context, up bool) *call {
 	c := &call{net: n, ctx: newCrossed(ctx), changed: sync.NewCond(&n.mu)}
 	c.flight = n.takeOff("", up, c.changed)
@@ -141,7 +176,7 @@ func (n *Network) newCall(ctx context.Context, up bool) *call {
 	return c
 }
 
-// land lets through a request that is held now.
+// land releases the request if it is held.
 func (c *call) land() {
 	if !c.arrived {
 		c.flight.landed, c.landing = true, true
@@ -149,7 +184,7 @@ func (c *call) land() {
 	}
 }
 
-// idle is true without faults.
+// idle reports whether there is no fault or delay.
 func (n *Network) idle() bool {
 	return n.faults.up == 0 && n.faults.down == 0 && n.passes(&flight{up: true}) && n.passes(&flight{})
 }
@@ -175,7 +210,8 @@ func (c *call) serve() {
 	n.mu.Lock()
 
 	if err == nil {
-		// The backend has counted from the arrival of the request; the program knows only when it sent it.
+		// The backend read Start when the request arrived. A real client would have read it before
+		// sending.
 		lease.Start = lease.Start.Add(-way)
 	}
 	c.landing = false
@@ -184,7 +220,7 @@ func (c *call) serve() {
 		n.swallowed(swallow) // at once: a call has one reply
 		return
 	}
-	c.changed.Broadcast() // Land waits no longer
+	c.changed.Broadcast() // for Land
 	c.flight = n.takeOff("", false, c.changed)
 	if !c.arrives() {
 		return
@@ -193,7 +229,7 @@ func (c *call) serve() {
 	c.lease, c.err, c.done = lease, err, true
 }
 
-// arrives waits for the end of the flight. It is false if the link breaks before.
+// arrives waits for the flight to end. It returns false after a reset.
 func (c *call) arrives() bool {
 	for {
 		switch {
@@ -206,7 +242,7 @@ func (c *call) arrives() bool {
 	}
 }
 
-// reset ends the call, at the server too.
+// reset ends the call at both ends.
 func (c *call) reset(why error) {
 	if c.broken == nil && !c.done {
 		c.broken = why
@@ -216,7 +252,8 @@ func (c *call) reset(why error) {
 	}
 }
 
-// notify carries a message of the server to the client, and drops it when the link breaks first. It does not block.
+// notify carries a message from the server to the client, unless a reset comes first. It does not
+// block.
 func (n *Network) notify(deliver func()) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -238,7 +275,8 @@ func (n *Network) notify(deliver func()) {
 	})
 }
 
-// crossed is a caller's ctx as the server sees it: it ends when the news has crossed the link.
+// crossed is a caller's context as the server sees it. It is done once the cancellation has crossed
+// the network.
 type crossed struct {
 	context.Context // the caller's values
 
@@ -258,10 +296,10 @@ func (c *crossed) end(err error) {
 	})
 }
 
-// Done is closed when the server knows of the end.
+// Done is closed when the cancellation has reached the server.
 func (c *crossed) Done() <-chan struct{} { return c.done }
 
-// Err is the caller's error once the server knows of it.
+// Err returns the caller's error once it has reached the server.
 func (c *crossed) Err() error {
 	select {
 	case <-c.done:

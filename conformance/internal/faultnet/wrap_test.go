@@ -6,12 +6,13 @@ import (
 	"sync"
 	"syscall"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/locker/locker"
 )
 
-// fake is a Locker that knows one lock and no time, and remembers what has reached it.
+// fake is a Locker with one lock that never expires. It records the calls that reach it.
 type fake struct {
 	mu      sync.Mutex
 	changed chan struct{} // closed and replaced when the lock becomes free
@@ -80,7 +81,7 @@ func (f *fake) Close() error {
 	return nil
 }
 
-// saw is true if the fake was reached by what.
+// saw reports whether the fake has received the call.
 func (f *fake) saw(what string) bool {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -115,20 +116,22 @@ func TestWrapCutPassesNoRequest(t *testing.T) {
 	for name, fault := range map[string]func(*Network){"cut": func(n *Network) { n.Cut() }, "hang": (*Network).Hang} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			f, n := newFake(), newNetwork(t)
-			l := n.Wrap(f)
-			lease := acquireFake(t, l)
-			fault(n)
-			_, err := l.Extend(shortly(t), lease)
-			var lockerError *locker.Error
-			if !errors.Is(err, context.DeadlineExceeded) || !errors.As(err, &lockerError) || lockerError.Op != "extend" {
-				t.Fatalf("a call over a dead link: %v; want an Error with DeadlineExceeded", err)
-			}
-			if f.saw("extend a") {
-				t.Fatal("a request has passed a dead link")
-			}
-			n.Heal()
-			within(t, "the request lands after Heal", func() bool { return f.saw("extend a") })
+			synctest.Test(t, func(t *testing.T) {
+				f, n := newFake(), newNetwork(t)
+				l := n.Wrap(f)
+				lease := acquireFake(t, l)
+				fault(n)
+				_, err := l.Extend(shortly(t), lease)
+				var lockerError *locker.Error
+				if !errors.Is(err, context.DeadlineExceeded) || !errors.As(err, &lockerError) || lockerError.Op != "extend" {
+					t.Fatalf("a call over a dead link: %v; want an Error with DeadlineExceeded", err)
+				}
+				if f.saw("extend a") {
+					t.Fatal("a request has passed a dead link")
+				}
+				n.Heal()
+				within(t, "the request lands after Heal", func() bool { return f.saw("extend a") })
+			})
 		})
 	}
 }
@@ -153,34 +156,36 @@ func TestWrapCallSurvivesABlip(t *testing.T) {
 
 func TestWrapHeldAcquireLandsLateAsOneAttempt(t *testing.T) {
 	t.Parallel()
-	f, n := newFake(), newNetwork(t)
-	l := n.Wrap(f)
-	lease := acquireFake(t, l)
-	n.Hold()
-	if _, err := l.Acquire(shortly(t), ask("b")); !errors.Is(err, context.DeadlineExceeded) {
-		t.Fatalf("an acquire that is held: %v; want DeadlineExceeded", err)
-	}
-	if f.saw("acquire b") {
-		t.Fatal("a request that is held has arrived")
-	}
-	if err := n.Land(t.Context()); err != nil {
-		t.Fatal(err)
-	}
-	if !f.saw("acquire b") {
-		t.Fatal("Land has returned before the request has landed")
-	}
-	if f.holder != "a" {
-		t.Fatalf("%q holds the lock, want a", f.holder)
-	}
-	if err := l.Release(shortly(t), lease); !errors.Is(err, context.DeadlineExceeded) {
-		t.Fatalf("a release after Land: %v; want that it is held", err)
-	}
-	if err := n.Land(t.Context()); err != nil {
-		t.Fatal(err)
-	}
-	if f.holder != "" {
-		t.Fatal("the release has not landed")
-	}
+	synctest.Test(t, func(t *testing.T) {
+		f, n := newFake(), newNetwork(t)
+		l := n.Wrap(f)
+		lease := acquireFake(t, l)
+		n.Hold()
+		if _, err := l.Acquire(shortly(t), ask("b")); !errors.Is(err, context.DeadlineExceeded) {
+			t.Fatalf("an acquire that is held: %v; want DeadlineExceeded", err)
+		}
+		if f.saw("acquire b") {
+			t.Fatal("a request that is held has arrived")
+		}
+		if err := n.Land(t.Context()); err != nil {
+			t.Fatal(err)
+		}
+		if !f.saw("acquire b") {
+			t.Fatal("Land has returned before the request has landed")
+		}
+		if f.holder != "a" {
+			t.Fatalf("%q holds the lock, want a", f.holder)
+		}
+		if err := l.Release(shortly(t), lease); !errors.Is(err, context.DeadlineExceeded) {
+			t.Fatalf("a release after Land: %v; want that it is held", err)
+		}
+		if err := n.Land(t.Context()); err != nil {
+			t.Fatal(err)
+		}
+		if f.holder != "" {
+			t.Fatal("the release has not landed")
+		}
+	})
 }
 
 func TestWrapSwallowsTheReplyAfterTheServerHasActed(t *testing.T) {
@@ -268,17 +273,19 @@ func TestWrapWaiterThatIsCutOffGoesOnWaiting(t *testing.T) {
 
 func TestWrapStartIsThatOfTheSending(t *testing.T) {
 	t.Parallel()
-	f, n := newFake(), newNetwork(t)
-	n.Delay(60*time.Millisecond, 60*time.Millisecond)
-	l := n.Wrap(f)
-	sent := time.Now()
-	lease := acquireFake(t, l)
-	if took := time.Since(sent); took < 120*time.Millisecond {
-		t.Fatalf("the call took %v, want 120 ms", took)
-	}
-	if late := lease.Start.Sub(sent); late < 0 || late > 50*time.Millisecond {
-		t.Fatalf("Start is %v after the sending, want next to nothing", late)
-	}
+	synctest.Test(t, func(t *testing.T) {
+		f, n := newFake(), newNetwork(t)
+		n.Delay(60*time.Millisecond, 60*time.Millisecond)
+		l := n.Wrap(f)
+		sent := time.Now()
+		lease := acquireFake(t, l)
+		if took := time.Since(sent); took < 120*time.Millisecond {
+			t.Fatalf("the call took %v, want 120 ms", took)
+		}
+		if late := lease.Start.Sub(sent); late < 0 || late > 50*time.Millisecond {
+			t.Fatalf("Start is %v after the sending, want next to nothing", late)
+		}
+	})
 }
 
 func TestWrapLostCrossesTheLink(t *testing.T) {

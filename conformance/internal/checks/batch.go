@@ -1,0 +1,227 @@
+package checks
+
+import (
+	"context"
+	"errors"
+	"slices"
+	"strconv"
+	"time"
+
+	"github.com/locker/locker"
+	"github.com/locker/locker/conformance/internal/faultnet"
+)
+
+var batchChecks = []check{{
+	name: "extend-batch",
+	clause: "ExtendBatch returns one result for each lease, in order, under the rules of Extend. A " +
+		"lost lease does not fail the others. BatchLimit is 0 for any Locker but the receiver.",
+	long: true,
+	run:  extendBatch,
+}, {
+	name:   "extend-batch-under-faults",
+	clause: honoredClause + "ExtendBatch.",
+	long:   true,
+	run: func(t *trial) {
+		l, _ := t.open()
+		t.batchLimit(l)
+		t.batched = true
+		t.explore(slices.Concat(
+			extendOf(heldLease).with(rivalHolds),
+			extendOf(agedLease).with(requestLost, replyLost, replyLate),
+		))
+	},
+}, {
+	name:   "shard",
+	clause: "Shard neither blocks nor sends a request, even while the server hangs.",
+	run:    shard,
+}}
+
+// batchLimit returns l's limit, or skips the check if l does not renew in batches.
+func (t *trial) batchLimit(l locker.Locker) int {
+	limit := faultnet.BatchLimit(l)
+	if limit <= 0 {
+		t.Skipf("the backend does not renew in batches")
+	}
+	return limit
+}
+
+// batchInspection returns a function that verifies key's token with InspectTokens, in a full batch in
+// which l holds one other key. The function does nothing if a Client would not use batches.
+func (t *trial) batchInspection(l, observer locker.Locker, key string) func(when string, token uint64) {
+	single, _ := locker.As[locker.Inspector](observer)
+	inspector, ok := locker.As[locker.BatchInspector](observer)
+	if !ok || !inspector.InspectsFor(single) {
+		return func(string, uint64) {}
+	}
+	if inspector.InspectsFor(&struct{ locker.Inspector }{single}) {
+		t.Errorf(Hygiene, "%T.InspectsFor is true for an Inspector that embeds it, whose Inspect would be bypassed", inspector)
+	}
+	keys, want := make([]string, locker.MaxPermits), make([]uint64, locker.MaxPermits)
+	for i := range keys {
+		keys[i] = key + "#" + strconv.Itoa(i)
+	}
+	const place, other = 40, 7
+	keys[place], want[other] = key, t.acquire(l, keys[other], ttl(long)).Token
+	return func(when string, token uint64) {
+		want[place] = token
+		if got, err := inspector.InspectTokens(t.ctx, keys); err != nil || !slices.Equal(got, want) {
+			t.Errorf(Liveness, "%s, InspectTokens returned %v (error: %v), want %v", when, got, err, want)
+		}
+	}
+}
+
+// batchingLocker sends each Extend as a batch, so that the checks of Extend apply to ExtendBatch.
+type batchingLocker struct{ locker.Locker }
+
+func (b batchingLocker) Extend(ctx context.Context, lease locker.Lease) (locker.Lease, error) {
+	results := faultnet.ExtendBatch(ctx, b.Locker, []locker.Lease{lease})
+	if len(results) != 1 {
+		return lease, errors.New("ExtendBatch returned the wrong number of results")
+	}
+	return results[0].Lease, results[0].Err
+}
+
+func extendBatch(t *trial) {
+	l, net := t.open()
+	other, _ := t.open()
+	t.batchesStayWithReceiver(l)
+	limit := t.batchLimit(l)
+
+	expired := t.acquire(l, t.key("expired"))
+	released, superseded := t.acquire(l, t.key("released"), ttl(long)), t.acquire(l, t.key("superseded"))
+	t.release(l, released)
+	t.release(l, superseded)
+	successor := t.acquire(other, superseded.Key, ttl(long))
+	replaced := t.acquire(l, t.key("0"))
+	t.release(l, replaced) // the first held lease takes the same key
+	held := make([]locker.Lease, 60)
+	t.parallel(len(held), func(i int) { held[i] = t.acquire(l, t.key(strconv.Itoa(i)), ttl(long)) })
+	t.pass(time.Until(expired.Start.Add(t.freed() - t.TTL/4)))
+	short := []locker.Lease{t.acquire(l, t.key("short")), t.acquire(l, t.key("short too"))}
+	t.pass(t.TTL / 4)
+
+	lost := []locker.Lease{replaced, expired, released, superseded}
+	batch := slices.Concat(short[:1], lost[:2], held[:1], short[1:], lost[2:], held)
+	var renewed []locker.Lease
+	for chunk := range slices.Chunk(batch, limit) {
+		for i, r := range t.sendBatch(t.ctx, l, chunk) {
+			isLost := slices.ContainsFunc(lost, func(l locker.Lease) bool { return l.ID == chunk[i].ID })
+			if t.verifyRenewal(chunk[i], r, isLost) && r.Lease.TTL < long {
+				renewed = append(renewed, r.Lease)
+			}
+		}
+	}
+	t.mustBeFree(other, expired.Key)
+	t.mustBeFree(other, released.Key)
+	t.parallel(len(renewed), func(i int) { t.expires(other, renewed[i]) })
+	t.undisturbed(other, successor)
+	t.parallel(len(held), func(i int) { t.mustBeHeld(other, held[i].Key) })
+
+	t.batchOnBadNetwork(l, net, held[:min(limit, 4)])
+	t.parallel(len(held), func(i int) { t.release(l, held[i]) })
+	if err := l.Close(); err != nil {
+		t.Errorf(Hygiene, "Close: %v", err)
+	}
+	if err := t.sendBatch(t.ctx, l, held[:1])[0].Err; !errors.Is(err, locker.ErrClosed) {
+		t.Errorf(Hygiene, "ExtendBatch after Close returned %v, want ErrClosed", err)
+	}
+}
+
+// batchesStayWithReceiver verifies that a type which embeds l, or a Locker inside it, gets no batches.
+func (t *trial) batchesStayWithReceiver(l locker.Locker) {
+	for l != nil {
+		if b, ok := l.(locker.BatchExtender); ok && b.BatchLimit(&struct{ locker.Locker }{l}) != 0 {
+			t.Errorf(Hygiene, "%T.BatchLimit is not 0 for a Locker that embeds it, whose Extend would be bypassed", l)
+		}
+		wrapper, ok := l.(interface{ Unwrap() locker.Locker })
+		if !ok {
+			return
+		}
+		l = wrapper.Unwrap()
+	}
+}
+
+func (t *trial) sendBatch(ctx context.Context, l locker.Locker, leases []locker.Lease) []locker.ExtendResult {
+	results := faultnet.ExtendBatch(ctx, l, slices.Clone(leases))
+	if len(results) != len(leases) {
+		t.Fatalf(Hygiene, "ExtendBatch returned %d results for %d leases", len(results), len(leases))
+	}
+	return results
+}
+
+// verifyRenewal checks the result for one lease of a batch, and reports whether it was renewed.
+func (t *trial) verifyRenewal(lease locker.Lease, r locker.ExtendResult, lost bool) bool {
+	switch {
+	case r.Err == nil && (r.Lease.Key != lease.Key || r.Lease.ID != lease.ID):
+		t.Errorf(Exclusion, "ExtendBatch returned the renewal of %q in the place of %q", r.Lease.Key, lease.Key)
+	case lost && !errors.Is(r.Err, locker.ErrLost):
+		class := ifSucceeded(r.Err, Exclusion)
+		if remaining(lease) <= 0 && lease.Key == t.key("expired") {
+			class = Liveness // the server may merely be late, and nobody else has had the key
+		}
+		t.Errorf(class, "ExtendBatch returned %v for the ended lease on %q, want ErrLost", r.Err, lease.Key)
+	case lost:
+	case r.Err != nil:
+		t.Errorf(Liveness, "ExtendBatch failed for the held key %q: %v", lease.Key, r.Err)
+	case r.Lease.Token != lease.Token:
+		t.Errorf(Fencing, "ExtendBatch changed the token of %q from %d to %d", lease.Key, lease.Token, r.Lease.Token)
+	case r.Lease.TTL < lease.TTL:
+		t.Errorf(Hygiene, "ExtendBatch shortened the TTL of %q from %v to %v", lease.Key, lease.TTL, r.Lease.TTL)
+	default:
+		return true
+	}
+	return false
+}
+
+// batchOnBadNetwork sends batches of held leases whose replies are slow, and then missing.
+func (t *trial) batchOnBadNetwork(l locker.Locker, net *Network, held []locker.Lease) {
+	const latency = 100 * time.Millisecond
+	defer net.Heal()
+	t.atRest(net)
+	net.Delay(0, latency)
+	called := time.Now()
+	results := t.sendBatch(t.ctx, l, held)
+	for i, r := range results {
+		late := r.Lease.Start.After(called) && time.Since(r.Lease.Start) < latency/2
+		if t.verifyRenewal(held[i], r, false) && late {
+			t.Errorf(Exclusion, "ExtendBatch read the Start of %q after it sent the request", held[i].Key)
+		}
+	}
+	net.Hang()
+	ctx, cancel := t.timeout(latency)
+	defer cancel()
+	for i, r := range t.sendBatch(ctx, l, held) {
+		if !errors.Is(r.Err, context.DeadlineExceeded) || errors.Is(r.Err, locker.ErrLost) {
+			t.Errorf(Hygiene, "ExtendBatch returned %v for %q while the server hung, want DeadlineExceeded",
+				r.Err, held[i].Key)
+		}
+	}
+}
+
+func shard(t *trial) {
+	const calls = 100
+	l, net := t.open()
+	sharder := can[locker.Sharder](t, l, "Sharder")
+	lease := t.acquire(l, t.key(""))
+	askAll := func(when string) {
+		before, done := net.Stats(), make(chan struct{})
+		t.spawn(func() {
+			defer close(done)
+			for range calls {
+				sharder.Shard(lease)
+			}
+		})
+		receive(t, done, t.soon()+t.slack, "Shard returns "+when)
+		if n := net.Stats().Requests - before.Requests; n >= calls/2 {
+			t.Fatalf(Hygiene, "%d calls of Shard sent %d requests", calls, n)
+		}
+	}
+	askAll("on a healthy network")
+	net.Cut()
+	t.spawn(func() { _, _ = l.Extend(t.ctx, lease) })
+	t.pass(t.slack / 10)
+	askAll("while an Extend hangs")
+	net.Reset()
+	t.pass(t.slack / 10)
+	askAll("while the backend reconnects")
+}

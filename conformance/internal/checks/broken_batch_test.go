@@ -1,0 +1,153 @@
+package checks
+
+import (
+	"context"
+	"errors"
+	"slices"
+	"sync/atomic"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/locker/locker"
+)
+
+// batchBug is a bug that can be planted in a batcher.
+type batchBug string
+
+const (
+	correctBatches     batchBug = "correct"
+	batchesForAnyone   batchBug = "batches-for-anyone"
+	batchFailsTogether batchBug = "batch-fails-together"
+	batchHidesLoss     batchBug = "batch-hides-loss"
+	batchSortsResults  batchBug = "batch-sorts-results"
+	batchMergesKeys    batchBug = "batch-merges-keys" // leases on one key share a result
+	batchSharesTTL     batchBug = "batch-shares-ttl"
+	batchStartsAtReply batchBug = "batch-starts-at-reply"
+	batchIgnoresErrors batchBug = "batch-ignores-errors"
+	shardSendsRequests batchBug = "shard-sends-requests"
+)
+
+var plantedBatchBugs = []struct {
+	bug         batchBug
+	check, want string
+}{
+	{batchesForAnyone, "extend-batch", "BatchLimit is not 0"},
+	{batchFailsTogether, "extend-batch", "failed for the held key"},
+	{batchHidesLoss, "extend-batch", "for the ended lease"},
+	{batchSortsResults, "extend-batch", "in the place of"},
+	{batchMergesKeys, "extend-batch", "failed for the held key"},
+	{batchSharesTTL, "extend-batch", "should be held"},
+	{batchStartsAtReply, "extend-batch", "after it sent the request"},
+	{batchIgnoresErrors, "extend-batch-under-faults", "two holders"},
+	{shardSendsRequests, "shard", "calls of Shard sent"},
+}
+
+// batcher adds batches and shards to a Locker.
+type batcher struct {
+	locker.Locker
+	bug  batchBug
+	used *atomic.Bool // if not nil, set by ExtendBatch
+}
+
+func (b *batcher) BatchLimit(l locker.Locker) int {
+	if l != b && b.bug != batchesForAnyone {
+		return 0
+	}
+	return 16
+}
+
+func (b *batcher) Shard(lease locker.Lease) string {
+	if b.bug == shardSendsRequests {
+		_, _ = b.Extend(context.Background(), lease)
+	}
+	return "the only one"
+}
+
+func (b *batcher) ExtendBatch(ctx context.Context, leases []locker.Lease) []locker.ExtendResult {
+	if b.used != nil {
+		b.used.Store(true)
+	}
+	results := make([]locker.ExtendResult, len(leases))
+	for i, lease := range leases {
+		if b.bug == batchSharesTTL {
+			lease.TTL = leases[0].TTL
+		}
+		start, r := time.Now(), &results[i]
+		r.Lease, r.Err = b.Extend(ctx, lease)
+		r.Lease.TTL = leases[i].TTL
+		switch {
+		case b.bug == batchStartsAtReply:
+			r.Lease.Start = time.Now()
+		case b.bug == batchMergesKeys:
+			*r = results[slices.IndexFunc(leases, func(l locker.Lease) bool { return l.Key == lease.Key })]
+		case b.bug == batchHidesLoss && errors.Is(r.Err, locker.ErrLost), b.bug == batchIgnoresErrors && !known(r.Err):
+			lease.Start = start
+			*r = locker.ExtendResult{Lease: lease}
+		}
+	}
+	failed := slices.IndexFunc(results, func(r locker.ExtendResult) bool { return r.Err != nil })
+	switch {
+	case b.bug == batchFailsTogether && failed >= 0:
+		return slices.Repeat(results[failed:failed+1], len(results))
+	case b.bug == batchSortsResults:
+		slices.Reverse(results)
+	}
+	return results
+}
+
+func batchHarness(t *testing.T, bug batchBug) Harness {
+	t.Helper()
+	h := faultyLocker{}.harness(t)
+	open := h.Open
+	h.Open = func(ctx context.Context, net *Network) (locker.Locker, error) {
+		l, err := open(ctx, net)
+		return &batcher{Locker: l, bug: bug}, err
+	}
+	return h
+}
+
+func TestPlantedBatchBugsAreCaught(t *testing.T) {
+	t.Parallel()
+	for _, planted := range plantedBatchBugs {
+		t.Run(string(planted.bug), func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				s := newTestSuite(t, batchHarness(t, planted.bug))
+				saw(t, s.once(t.Context(), checksNamed(t, planted.check)[0]), Failed, planted.want)
+			})
+		})
+	}
+}
+
+// The batcher is behind Wrap in the second harness, which must forward batches and shards.
+func TestCorrectBatchesPass(t *testing.T) {
+	t.Parallel()
+	for _, c := range batchChecks {
+		synctest.Test(t, func(t *testing.T) {
+			server := newMortal(false)
+			wrapped := Harness{TTL: time.Second, Open: func(_ context.Context, net *Network) (locker.Locker, error) {
+				return net.Wrap(&batcher{Locker: server.connect(), bug: correctBatches}), nil
+			}}
+			for _, h := range []Harness{batchHarness(t, correctBatches), wrapped} {
+				saw(t, newTestSuite(t, h).once(t.Context(), c), Passed)
+			}
+		})
+	}
+}
+
+func TestClientsOfTheSuiteRenewInBatches(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		var batched atomic.Bool
+		h := faultyLocker{}.harness(t)
+		open := h.Open
+		h.Open = func(ctx context.Context, net *Network) (locker.Locker, error) {
+			l, err := open(ctx, net)
+			return &batcher{Locker: l, bug: correctBatches, used: &batched}, err
+		}
+		saw(t, newTestSuite(t, h).once(t.Context(), checksNamed(t, "locks-are-not-forgotten")[0]), Passed)
+		if !batched.Load() {
+			t.Error("the check's Client never called ExtendBatch")
+		}
+	})
+}

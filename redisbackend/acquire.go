@@ -1,10 +1,13 @@
 package redisbackend
 
 import (
+	"cmp"
 	"context"
+	"errors"
 	"time"
 
 	"github.com/locker/locker"
+	"github.com/locker/locker/internal/backend"
 	"github.com/locker/locker/redisbackend/internal/notify"
 	"github.com/locker/locker/redisbackend/internal/script"
 	"github.com/locker/locker/redisbackend/internal/waiting"
@@ -15,44 +18,53 @@ const fastPollTime = 5 * time.Second
 
 // Acquire implements [locker.Locker].
 func (b *Backend) Acquire(ctx context.Context, req locker.Request) (locker.Lease, error) {
-	return b.core.acquire(ctx, req, func(ctx context.Context, g *grant) (locker.Lease, error) {
-		var wake chan struct{}
-		if !req.NoWait {
-			wake = make(chan struct{}, 1)
+	if err := b.core.admit(ctx, req); err != nil {
+		return locker.Lease{}, err
+	}
+	var wake chan struct{}
+	if !req.NoWait {
+		wake = make(chan struct{}, 1)
+	}
+	b.hub.Add(req.ID, notify.Watcher{Key: req.Key, Wake: wake, Lost: req.Lost})
+	w := waiter{backend: b, req: req}
+	loop := waiting.Loop{
+		Poll: w.poll, Wake: wake, Closed: b.core.gate.Context().Done(),
+		Quorum: 1, Failover: b.router.Failover().Automatic,
+	}
+	out, err := loop.Run(ctx)
+	if err != nil {
+		b.hub.Remove(req.ID)
+		if out.Stray {
+			b.strays.Add(req.ID)
 		}
-		b.hub.Add(req.ID, notify.Watcher{Key: req.Key, Wake: wake, Lost: req.Lost})
-		w := waiter{backend: b, req: req}
-		loop := waiting.Loop{Poll: w.poll, Wake: wake, Quorum: 1, Failover: b.router.Failover().Automatic}
-		out, err := loop.Run(ctx)
-		if err != nil {
-			b.hub.Remove(req.ID)
-			return locker.Lease{}, err
-		}
-		b.hub.Granted(req.ID)
-		g.stray = out.Stray
-		return out.Lease, nil
-	})
+		return locker.Lease{}, b.core.acquireError(ctx, req, err, out.Stray || w.queued)
+	}
+	b.hub.Granted(req.ID)
+	out.Lease.State = &grant{owner: b.core, shared: req.Shared, stray: out.Stray}
+	return out.Lease, nil
 }
 
 type waiter struct {
 	backend  *Backend
 	req      locker.Request
+	queued   bool      // it has had a place in the queue
 	requeued time.Time // when it last found that it had lost its place
 }
 
 func (w *waiter) poll(ctx context.Context, mode script.Mode) (waiting.Outcome, error) {
 	b := w.backend
-	res, err := b.router.Do(ctx, b.core.store.Acquire(w.req, mode))
+	res, err := b.do(ctx, b.core.store.Acquire(w.req, mode))
 	switch {
 	case err != nil:
-		return waiting.Outcome{}, err
+		return waiting.Outcome{Stray: res.Stray}, err
 	case res.Status == script.Finished:
-		return waiting.Outcome{}, waiting.ErrFinished
+		return waiting.Outcome{Stray: res.Stray}, waiting.ErrFinished
 	case res.Status == script.OK:
 		return waiting.Outcome{Lease: script.Lease(w.req, res.Token, res.Sent), Stray: res.Stray}, nil
 	case res.Status == script.Queued && mode == script.Poll:
 		w.requeued = time.Now()
 	}
+	w.queued = mode != script.Once
 	delay := waiting.Delay(res.Remaining, res.Position)
 	if !b.core.caps.Notifies || b.hub.Refused() || time.Since(w.requeued) < fastPollTime {
 		delay = min(delay, waiting.FastPoll)
@@ -63,24 +75,29 @@ func (w *waiter) poll(ctx context.Context, mode script.Mode) (waiting.Outcome, e
 
 // Acquire implements [locker.Locker].
 func (r *Redlock) Acquire(ctx context.Context, req locker.Request) (locker.Lease, error) {
-	return r.core.acquire(ctx, req, func(ctx context.Context, g *grant) (lease locker.Lease, err error) {
-		lease, g.claim, err = r.group.Acquire(ctx, req, !r.core.caps.Notifies)
-		return lease, err
-	})
+	if err := r.core.admit(ctx, req); err != nil {
+		return locker.Lease{}, err
+	}
+	lease, claim, err := r.group.Acquire(ctx, req, !r.core.caps.Notifies)
+	if err != nil {
+		return locker.Lease{}, r.core.acquireError(ctx, req, err, claim.Pending())
+	}
+	lease.State = &grant{owner: r.core, claim: claim}
+	return lease, nil
 }
 
-func (c *core) acquire(
-	ctx context.Context, req locker.Request, wait func(context.Context, *grant) (locker.Lease, error),
-) (lease locker.Lease, err error) {
-	err = c.run(ctx, "acquire", req.Key, func(ctx context.Context) error {
-		if err := req.Validate(); err != nil {
-			return err
-		}
-		g := &grant{owner: c}
-		if lease, err = wait(ctx, g); err == nil {
-			lease.State = g
-		}
-		return err
-	})
-	return lease, err
+// admit refuses a request that must not be sent.
+func (c *core) admit(ctx context.Context, req locker.Request) error {
+	if err := cmp.Or(ctx.Err(), c.gate.Context().Err(), req.Validate()); err != nil {
+		return c.acquireError(ctx, req, err, false)
+	}
+	return nil
+}
+
+// acquireError marks err as a refusal, unless something is pending that the caller must withdraw.
+func (c *core) acquireError(ctx context.Context, req locker.Request, err error, pending bool) error {
+	if !pending && !errors.Is(err, locker.ErrHeld) {
+		err = backend.Refused(err)
+	}
+	return c.wrap(ctx, "acquire", req.Key, err)
 }

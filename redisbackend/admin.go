@@ -19,12 +19,13 @@ func (b *Backend) Inspect(ctx context.Context, key string) (h locker.Holding, er
 }
 
 func (b *Backend) inspect(ctx context.Context, key string) (locker.Holding, error) {
-	res, err := b.router.Do(ctx, b.core.store.Inspect(key))
+	res, err := b.do(ctx, b.core.store.Inspect(key))
 	if err != nil {
 		return locker.Holding{}, err
 	}
 	h := locker.Holding{
-		Key: key, ID: res.ID, Holder: res.Label, Token: res.Token, Remaining: res.Remaining, Waiters: res.Waiters,
+		Key: key, ID: res.ID, Holder: res.Label, Token: res.Token, Remaining: res.Remaining,
+		Waiters: res.Waiters, Readers: res.Readers,
 	}
 	if h.Token != 0 {
 		h.Since = time.UnixMicro(int64(h.Token)) // the time of the grant, unless the clock was set back
@@ -44,7 +45,7 @@ func (r *Redlock) Inspect(ctx context.Context, key string) (h locker.Holding, er
 // Break implements [locker.Breaker]. A connected holder is notified at once.
 func (b *Backend) Break(ctx context.Context, held locker.Holding) error {
 	return b.core.run(ctx, "break", held.Key, func(ctx context.Context) error {
-		res, err := b.router.Do(ctx, b.core.store.Break(held.Key, "", held.Token).Declare(held.ID))
+		res, err := b.do(ctx, b.core.store.Break(held.Key, "", held.Token).Declare(held.ID))
 		switch {
 		case err != nil || res.Status == script.OK:
 			return err
@@ -65,7 +66,7 @@ func (r *Redlock) Break(ctx context.Context, held locker.Holding) error {
 // The error matches [locker.ErrHeld] if the lock has a holder or waiters.
 func (b *Backend) Forget(ctx context.Context, key string) error {
 	return b.core.run(ctx, "forget", key, func(ctx context.Context) error {
-		res, err := b.router.Do(ctx, b.core.store.Forget(key))
+		res, err := b.do(ctx, b.core.store.Forget(key))
 		if err == nil && res.Status != script.OK {
 			return &locker.HeldError{Key: key}
 		}

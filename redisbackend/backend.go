@@ -10,7 +10,9 @@ import (
 	"github.com/locker/locker"
 	"github.com/locker/locker/internal/backend"
 	"github.com/locker/locker/redisbackend/internal/notify"
+	"github.com/locker/locker/redisbackend/internal/script"
 	"github.com/locker/locker/redisbackend/internal/topology"
+	"github.com/locker/locker/redisbackend/internal/transport"
 )
 
 var (
@@ -19,6 +21,9 @@ var (
 	_ locker.Lister    = (*Backend)(nil)
 	_ locker.Breaker   = (*Backend)(nil)
 	_ locker.Reviewer  = (*Backend)(nil)
+
+	_ locker.BatchExtender = (*Backend)(nil)
+	_ locker.Sharder       = (*Backend)(nil)
 )
 
 // name is the backend's name in errors.
@@ -52,17 +57,19 @@ type Backend struct {
 	core   *core
 	router topology.Router
 	hub    *notify.Hub
+	strays *backend.Finished // failed requests of which a copy may still be in flight
 }
 
 // New returns a Backend on a client from redis.NewClient, redis.NewFailoverClient or
 // redis.NewClusterClient, or on a type that embeds one. Close leaves the client open.
 //
-// Calls go through the client and its hooks. A renewal or release that has to wait for the pool is
-// sent on a separate connection, so an exhausted pool cannot cost a lock. A cluster client only
-// supplies the settings for the Backend's own connections; add hooks to those with
+// Calls go through the client and its hooks, without its retries. While the pool is exhausted or
+// silent, renewals and releases use separate connections, so the pool cannot cost a lock. A cluster
+// client only supplies the settings for the Backend's own connections; add hooks to those with
 // ClusterOptions.NewClient.
 //
-// New contacts the server, and fails if locks cannot work there.
+// New refuses a client that may move a key between independent servers, such as a redis.Ring or a
+// redis.MultiDBClient. It contacts the server, and fails if locks cannot work there.
 func New(ctx context.Context, client redis.UniversalClient, opts Options) (*Backend, error) {
 	b, err := newBackend(ctx, opts, func() (topology.Router, error) {
 		return topology.FromClient(ctx, client, opts.Replicas)
@@ -82,6 +89,7 @@ func newBackend(ctx context.Context, opts Options, connect func() (topology.Rout
 	failover := router.Failover()
 	c.examiner.Failover = failover.Automatic
 	c.caps.Fair, c.caps.Fencing, c.caps.EarlyFree = true, locker.FencingCrash, locker.EarlyFreeRestart
+	c.caps.Shared = true
 	if failover.Candidates == 0 || opts.Replicas < failover.Candidates {
 		c.caps.EarlyFree |= locker.EarlyFreeFailover
 	}
@@ -89,10 +97,16 @@ func newBackend(ctx context.Context, opts Options, connect func() (topology.Rout
 		return nil, err
 	}
 	hub := notify.NewHub(c.gate, router, c.store.Channel(), func(ctx context.Context, key, id string) (bool, error) {
-		res, err := router.Do(ctx, c.store.Inspect(key))
-		return res.ID != id, err
+		res := router.Do(ctx, c.store.InspectFor(key, id).At(script.CleanUp))[0]
+		return res.ID != id, res.Err
 	})
-	return &Backend{core: c, router: router, hub: hub}, nil
+	return &Backend{strays: new(backend.Finished), core: c, router: router, hub: hub}, nil
+}
+
+// do makes one call.
+func (b *Backend) do(ctx context.Context, call script.Call) (transport.Result, error) {
+	res := b.router.Do(ctx, call)[0]
+	return res, res.Err
 }
 
 // Capabilities implements [locker.Locker].

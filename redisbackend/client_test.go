@@ -54,13 +54,43 @@ func onClient(t *testing.T, client redis.UniversalClient) *redisbackend.Backend 
 
 type wrapped struct{ redis.UniversalClient }
 
+// opaque hides its client in an unexported field.
+type opaque struct{ hiddenClient }
+
+type hiddenClient interface{ redis.UniversalClient }
+
+func TestOpaqueClients(t *testing.T) {
+	t.Parallel()
+	server := start(t)
+	pipeliner, err := direct(t, server).AutoPipeline()
+	if err != nil {
+		t.Fatal(err)
+	}
+	for _, client := range []redis.UniversalClient{opaque{direct(t, server)}, pipeliner} {
+		l := onClient(t, client)
+		release(t, l, acquire(t, l, request("k")))
+	}
+}
+
 func TestUnusableClients(t *testing.T) {
 	t.Parallel()
 	ring := redis.NewRing(&redis.RingOptions{Addrs: map[string]string{"one": start(t).Addr}})
 	defer ring.Close()
+	multi, err := redis.NewMultiDBClient(t.Context(), &redis.MultiDBOptions{Clients: []redis.MultiDBClientConfig{
+		{Options: &redis.Options{Addr: start(t).Addr}, Weight: 1},
+	}})
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer multi.Close()
+	pipeliner, err := multi.AutoPipeline()
+	if err != nil {
+		t.Fatal(err)
+	}
 	for want, clients := range map[string][]redis.UniversalClient{
-		"nil":         {nil, (*redis.Client)(nil), (*redis.ClusterClient)(nil), wrapped{}},
-		"*redis.Ring": {ring, wrapped{ring}, &wrapped{wrapped{ring}}},
+		"*redis.MultiDBClient": {multi, wrapped{multi}, opaque{multi}, pipeliner},
+		"nil":                  {nil, (*redis.Client)(nil), (*redis.ClusterClient)(nil), wrapped{}},
+		"*redis.Ring":          {ring, wrapped{ring}, &wrapped{wrapped{ring}}, &opaque{wrapped{ring}}},
 	} {
 		for _, client := range clients {
 			if _, err := redisbackend.New(t.Context(), client, redisbackend.Options{}); err == nil || !strings.Contains(err.Error(), want) {
@@ -179,7 +209,8 @@ func heap() int {
 func TestPipelineErrors(t *testing.T) {
 	t.Parallel()
 	for _, want := range []error{nil, net.ErrClosed} { // nil: the server lacks the script
-		client := redis.NewClient(&redis.Options{Addr: start(t).Addr, PoolSize: 2})
+		server := start(t, "--rename-command", "INFO", "") // so that calls do not share a script
+		client := redis.NewClient(&redis.Options{Addr: server.Addr, PoolSize: 2})
 		l := onClient(t, client)
 		var pipelined atomic.Bool
 		client.AddHook(hook(func(_ context.Context, cmds []redis.Cmder, next func() error) error {

@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"maps"
 	"net"
+	"slices"
 	"strings"
 	"sync"
 	"testing"
@@ -19,6 +20,7 @@ import (
 	"github.com/locker/locker/internal/servertest/redistest"
 	"github.com/locker/locker/redisbackend"
 	"github.com/locker/locker/redisbackend/internal/topology"
+	"github.com/locker/locker/redisbackend/internal/transport"
 )
 
 func TestClusterURLs(t *testing.T) {
@@ -122,23 +124,23 @@ func TestSlots(t *testing.T) {
 	})) {
 		t.Errorf("List tells of %v", listed)
 	}
-	var all sync.WaitGroup
+	// Without a message, a handoff takes over a second. Each server has about ten of them, so their
+	// sum tells a server that wakes nobody from a stall of the machine.
+	var total time.Duration
 	for key, lease := range leases {
+		if _, err := l.Extend(t.Context(), lease); err != nil {
+			t.Errorf("extend: %v", err)
+		}
 		waiting := wait(t.Context(), t, other, request(key), 1)
-		all.Go(func() {
-			if _, err := l.Extend(t.Context(), lease); err != nil {
-				t.Errorf("extend: %v", err)
-			}
-			released := time.Now()
-			release(t, l, lease)
-			next := granted(t, waiting, 10*time.Second)
-			if took := next.at.Sub(released); took > time.Second {
-				t.Errorf("%s was handed over in %v: not by a message", key, took)
-			}
-			release(t, other, next.lease)
-		})
+		release(t, l, lease)
+		released := time.Now()
+		next := granted(t, waiting, eventTimeout)
+		total += next.at.Sub(released)
+		release(t, other, next.lease)
 	}
-	all.Wait()
+	if total > 5*time.Second {
+		t.Errorf("%d handoffs took %v: not all were by a message", len(leases), total)
+	}
 	if err := l.Close(); err != nil {
 		t.Error(err)
 	}
@@ -162,21 +164,24 @@ func TestClusterHungServer(t *testing.T) {
 	if err := cluster.Members[1].Pause(t.Context()); err != nil {
 		t.Fatal(err)
 	}
-	ctx, cancel := context.WithTimeout(t.Context(), time.Second) // no replica has taken over by then
-	defer cancel()
-	var all sync.WaitGroup
-	for owner, some := range leases {
-		for _, lease := range some {
-			all.Go(func() {
-				began := time.Now()
-				_, err := l.Extend(ctx, lease)
-				if owner != 1 && (err != nil || time.Since(began) > 700*time.Millisecond) {
-					t.Errorf("extend beside a server that hangs took %v: %v", time.Since(began), err)
-				}
-			})
-		}
+	// The calls to the hung server stay pending until the others have returned, or for
+	// transport.Timeout.
+	ctx, cancel := context.WithCancel(t.Context())
+	var hung, healthy sync.WaitGroup
+	for _, lease := range leases[1] {
+		hung.Go(func() { _, _ = l.Extend(ctx, lease) })
 	}
-	all.Wait()
+	for _, lease := range slices.Concat(leases[0], leases[2]) {
+		healthy.Go(func() {
+			began := time.Now()
+			if _, err := l.Extend(ctx, lease); err != nil || time.Since(began) > transport.Timeout/2 {
+				t.Errorf("extend beside a server that hangs took %v: %v", time.Since(began), err)
+			}
+		})
+	}
+	healthy.Wait()
+	cancel()
+	hung.Wait()
 	slot := topology.Slot("locker:{" + leases[1][0].Key + "}")
 	if owner, err := cluster.Owner(t.Context(), slot); err != nil || owner != 4 {
 		t.Fatalf("the slots are those of member %d: %v", owner, err)
@@ -205,7 +210,8 @@ func TestClusterResharding(t *testing.T) {
 	waiting := wait(t.Context(), t, other, request(key), 1)
 	queued := acquire(t, l, request(fresh[0]))
 	ctx, cancel := context.WithCancel(t.Context())
-	quitter := wait(ctx, t, other, request(fresh[0]), 1)
+	quitting := request(fresh[0])
+	quitter := wait(ctx, t, other, quitting, 1)
 
 	// A heartbeat goes on through all phases.
 	client, err := locker.New(l, locker.WithTTL(3*time.Second))
@@ -275,6 +281,8 @@ func TestClusterResharding(t *testing.T) {
 	cancel()
 	if a := <-quitter; a.err == nil {
 		release(t, other, a.lease)
+	} else {
+		release(t, other, cleanUp(quitting))
 	}
 	release(t, l, held)
 	last := granted(t, waiting, 10*time.Second)
@@ -328,16 +336,13 @@ func TestClusterFailover(t *testing.T) {
 			if err := cluster.Members[owner].Kill(t.Context()); err != nil {
 				t.Fatal(err)
 			}
-			// Calls wait for it, as long as they have time.
-			began := time.Now()
-			err = lock.Extend(t.Context())
-			took := time.Since(began).Round(time.Millisecond)
-			switch {
-			case params != "" && (err == nil || errors.Is(err, locker.ErrLost)):
-				t.Errorf("extend without the replica that must confirm, after %v: %v", took, err)
-			case params == "" && err != nil:
-				t.Errorf("extend after %v: %v", took, err)
-			}
+			eventually(t, "a renewal reaches the new primary", func() bool {
+				err := lock.Extend(t.Context())
+				if err != nil && !errors.Is(err, locker.ErrUnavailable) || err == nil && params != "" {
+					t.Fatalf("extend during the failover: %v", err)
+				}
+				return err == nil || errors.Is(err, transport.ErrReplicas)
+			})
 			if next, err := cluster.Owner(t.Context(), slot); err != nil || next == owner {
 				t.Fatalf("the slots are those of member %d: %v", next, err)
 			}

@@ -75,8 +75,9 @@ func (c *core) start(ctx context.Context, s servers) error {
 	if report.NeedsPinning() {
 		c.store.Pin()
 	}
-	sweeper := keyspace.Sweeper{Store: c.store, Primaries: s.Primaries}
-	c.gate.Go(sweeper.Run)
+	c.store.SetGrouped(report.Unsharded())
+	sweeper := keyspace.Sweeper{Store: c.store, Primaries: s.Primaries, Redlock: c.examiner.Redlock}
+	c.gate.Go(func(ctx context.Context) { sweeper.Run(ctx, report.MayHavePinned()) })
 	return nil
 }
 
@@ -88,17 +89,26 @@ func (c *core) examine(ctx context.Context, examiner review.Examiner) (review.Re
 	return examiner.Examine(ctx, nodes)
 }
 
-// run calls f with a context that Close cancels, and gives its error the form of the contract.
+// run calls f, unless ctx has ended or the Locker is closed. Close makes f return by failing its
+// calls to the servers.
 func (c *core) run(ctx context.Context, op, key string, f func(context.Context) error) error {
-	ctx, leave, err := c.gate.Enter(ctx)
+	err := cmp.Or(ctx.Err(), c.gate.Context().Err())
 	if err == nil {
-		defer leave()
-		if err = f(ctx); !errors.Is(err, locker.ErrLost) {
-			err = backend.Interrupted(ctx, err)
-		}
+		err = f(ctx)
 	}
-	if err != nil && c.gate.Context().Err() != nil || errors.Is(err, locker.ErrClosed) {
+	return c.wrap(ctx, op, key, err)
+}
+
+// wrap gives an error the form of the contract.
+func (c *core) wrap(ctx context.Context, op, key string, err error) error {
+	switch {
+	case err == nil:
+		return nil
+	case c.gate.Context().Err() != nil, errors.Is(err, locker.ErrClosed):
 		return locker.ErrClosed
+	case errors.Is(err, locker.ErrLost):
+	case ctx.Err() != nil && !errors.Is(err, ctx.Err()):
+		err = fmt.Errorf("%w: %w", ctx.Err(), err)
 	}
 	return backend.Wrap(c.caps.Backend, op, key, err)
 }
@@ -114,6 +124,7 @@ func (c *core) close() {
 type grant struct {
 	owner    *core
 	claim    *redlock.Claim // nil for a Backend
+	shared   bool           // it is a reader
 	stray    bool           // a copy of the request may still be in flight
 	released atomic.Bool
 }

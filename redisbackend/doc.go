@@ -1,4 +1,4 @@
-// Package redisbackend stores locks on Redis or Valkey 6.2 or later: on one server, behind
+// Package redisbackend stores locks on Redis 6.2 or later, or Valkey: on one server, behind
 // Sentinels, in a cluster, or on several independent servers ([Redlock]).
 //
 // [New] and [NewRedlock] take the application's go-redis clients. Importing the package also
@@ -13,11 +13,11 @@
 //
 // The URL parameters prefix, retention, replicas, quarantine and durable set the fields of [Options]
 // and [RedlockOptions]. TLS is configured with ca, cert, key, server_name and skip_verify.
-// The [Redis reference] lists all parameters, the required permissions and the stored format.
+// The [Redis reference] lists all parameters and the required permissions.
 //
 // # Guarantees
 //
-// Each operation is one atomic script. Waiters are served in order of arrival, and a release wakes
+// Each operation is atomic. Waiters are served in order of arrival, and a release wakes
 // the first of them.
 //
 // A fencing token is the server's time in microseconds, or the previous token plus one if that is

@@ -2,12 +2,16 @@ package redisbackend_test
 
 import (
 	"bytes"
+	"context"
 	"fmt"
 	"log/slog"
 	"slices"
 	"strings"
+	"sync/atomic"
 	"testing"
 	"time"
+
+	"github.com/redis/go-redis/v9"
 
 	"github.com/locker/locker"
 	"github.com/locker/locker/internal/servertest"
@@ -51,21 +55,45 @@ func TestHeldLocksAreNotEvicted(t *testing.T) {
 	}
 }
 
+// The sweep also works after a change of policy, and runs no script for the other locks.
 func TestAbandonedLocksAreReclaimed(t *testing.T) {
 	t.Parallel()
+	for _, policy := range []string{"volatile-lru", "noeviction"} {
+		t.Run(policy, func(t *testing.T) { testReclaim(t, policy) })
+	}
+}
+
+func testReclaim(t *testing.T, policy string) {
 	server := start(t, "--maxmemory-policy", "volatile-lru")
 	crashed, admin := open(t, server.URL), direct(t, server)
 	for i := range 20 {
 		acquire(t, crashed, lasting(try(fmt.Sprint(i)), locker.MinTTL))
 	}
 	acquire(t, crashed, try("held"))
+	for i := range 100 { // released locks
+		admin.Set(t.Context(), fmt.Sprint("locker:{free", i, "}"), fmt.Sprintf("%016d %016d %016d %010d 0000 - - ", 1, 0, 0, 0), time.Hour)
+	}
 	time.Sleep(2 * locker.MinTTL)
-	open(t, server.URL)
+	do(t, server, "config", "set", "maxmemory-policy", policy)
+	client := direct(t, server)
+	var scripted atomic.Bool
+	client.AddHook(hook(func(_ context.Context, cmds []redis.Cmder, next func() error) error {
+		for _, cmd := range cmds {
+			if text := cmd.String(); strings.HasPrefix(text, "eval") && (strings.Contains(text, "{free") || strings.Contains(text, "{held}")) {
+				scripted.Store(true)
+			}
+		}
+		return next()
+	}))
+	onClient(t, client)
 	eventually(t, "the abandoned locks have an expiry", func() bool {
-		return strings.Contains(admin.Info(t.Context(), "keyspace").Val(), "keys=21,expires=20")
+		return strings.Contains(admin.Info(t.Context(), "keyspace").Val(), "keys=121,expires=120")
 	})
 	if ttl := admin.TTL(t.Context(), "locker:{held}").Val(); ttl != -1 {
 		t.Errorf("the held lock expires in %v", ttl)
+	}
+	if scripted.Load() {
+		t.Error("the sweep ran a script for a lock that was not abandoned")
 	}
 }
 

@@ -144,6 +144,7 @@ func TestFailoverBehindOneEndpoint(t *testing.T) {
 func TestUnavailable(t *testing.T) {
 	t.Parallel()
 	server := servertest.Redis(t, servertest.RedisOptions{Password: "s3cret", TLS: true})
+	loadRoots()
 	check := func(rawURL string, want bool) {
 		t.Helper()
 		_, err := locker.OpenLocker(t.Context(), rawURL, locker.Config{})
@@ -155,9 +156,6 @@ func TestUnavailable(t *testing.T) {
 	check("rediss://:wrong@"+server.Addr+"?skip_verify=true", false)
 	l := open(t, server.URL+"?skip_verify=true")
 	lease := acquire(t, l, try("k"))
-	ctx, cancel := context.WithTimeout(t.Context(), 3*time.Second)
-	defer cancel()
-	next := wait(ctx, t, l, request("k"), 1)
 	if err := server.Kill(t.Context()); err != nil {
 		t.Fatal(err)
 	}
@@ -165,10 +163,37 @@ func TestUnavailable(t *testing.T) {
 		check(scheme+"://"+server.Addr+"/0", true)
 	}
 	_, err := l.Extend(t.Context(), lease)
-	for _, err := range []error{err, l.Release(t.Context(), lease), (<-next).err} {
+	for _, err := range []error{err, l.Release(t.Context(), lease)} {
 		if !errors.Is(err, locker.ErrUnavailable) || errors.Is(err, locker.ErrHeld) {
 			t.Errorf("got %v, want ErrUnavailable and not ErrHeld", err)
 		}
+	}
+}
+
+// A wait that is canceled during an outage reports the outage, not the holder that it last saw.
+func TestWaitCanceledDuringAnOutage(t *testing.T) {
+	t.Parallel()
+	server := start(t)
+	ctx, cancel := context.WithCancel(t.Context())
+	defer cancel()
+	link := deafLink(t) // so that only polls notice the outage and dial again
+	var failures atomic.Int32
+	// With one connection, the waiter has its reply by the time Inspect sees it in the queue.
+	l := openConfig(t, server.URL+"?pool_size=1", locker.Config{Dial: func(ctx context.Context, network, addr string) (net.Conn, error) {
+		conn, err := link.DialContext(ctx, network, addr)
+		if err != nil && failures.Add(1) == 2 { // the waiter has seen the first failure
+			cancel()
+		}
+		return conn, err
+	}})
+	acquire(t, l, try("k"))
+	next := wait(ctx, t, l, request("k"), 1)
+	eventually(t, "the subscription is cut off", func() bool { return link.Has("notify") })
+	if err := server.Kill(t.Context()); err != nil {
+		t.Fatal(err)
+	}
+	if err := (<-next).err; !errors.Is(err, locker.ErrUnavailable) || errors.Is(err, locker.ErrHeld) {
+		t.Errorf("got %v, want ErrUnavailable and not ErrHeld", err)
 	}
 }
 
@@ -200,7 +225,10 @@ func TestClientCertificate(t *testing.T) {
 func TestTLSToAPlainServer(t *testing.T) {
 	t.Parallel()
 	silent := fake(t, func(conn net.Conn) { _, _ = io.Copy(io.Discard, conn) }) // as Redis is, without a newline
-	refuses(t, "rediss://"+silent+"?dial_timeout=500ms", "write redis://")
+	dial := func(_ context.Context, network, addr string) (net.Conn, error) {
+		return new(net.Dialer).DialContext(t.Context(), network, addr) // only the handshake may time out
+	}
+	refusesConfig(t, "rediss://"+silent+"?dial_timeout=100ms", locker.Config{Dial: dial}, "write redis://")
 }
 
 func TestReview(t *testing.T) {

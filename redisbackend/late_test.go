@@ -47,9 +47,7 @@ func TestLateCopyAfterTheLeaseExpired(t *testing.T) {
 	server := start(t)
 	b, link, useSecond := twoLinks(t, server)
 	other := open(t, server.URL)
-	short := try("k")
-	short.TTL = 1200 * time.Millisecond
-	acquire(t, other, short)
+	held := acquire(t, other, try("k"))
 
 	req := request("k")
 	req.TTL = time.Second
@@ -64,6 +62,7 @@ func TestLateCopyAfterTheLeaseExpired(t *testing.T) {
 	eventually(t, "the request waits", func() bool { return waiters(t, other, "k") == 1 })
 	link.Hold()
 	useSecond()
+	release(t, other, held)
 	lease := <-answer
 	if t.Failed() {
 		t.FailNow()
@@ -77,6 +76,7 @@ func TestLateCopyAfterTheLeaseExpired(t *testing.T) {
 	})
 	release(t, other, next)
 	land(t, link)
+	link.Heal() // the first connection has replied, and is used again
 	if held, err := other.Inspect(t.Context(), "k"); err != nil || held.ID == req.ID {
 		t.Errorf("the request was granted twice: %+v, %v", held, err)
 	}
@@ -170,20 +170,37 @@ func TestWithdrawalsAreRemembered(t *testing.T) {
 	}
 }
 
-// retrying opens a Backend on a client that retries silently. Its first connection holds all
-// requests.
+// impatientConn is a connection whose reads time out early once hung is set.
+type impatientConn struct {
+	net.Conn
+	hung *atomic.Bool
+}
+
+func (c impatientConn) SetReadDeadline(deadline time.Time) error {
+	if soon := time.Now().Add(100 * time.Millisecond); c.hung.Load() && deadline.After(soon) {
+		deadline = soon
+	}
+	return c.Conn.SetReadDeadline(deadline)
+}
+
+// retrying opens a Backend on a client that is set to retry. Its first connection holds all
+// requests, and soon times out.
 func retrying(t *testing.T, server *servertest.Server) (b *redisbackend.Backend, first *conformance.Network) {
 	t.Helper()
 	first, second := conformance.NewNetwork(), conformance.NewNetwork()
 	t.Cleanup(func() { _ = errors.Join(first.Close(), second.Close()) })
 	var switched atomic.Bool
 	client := redis.NewClient(&redis.Options{
-		Addr: server.Addr, MaxRetries: 3, ReadTimeout: 100 * time.Millisecond,
+		Addr: server.Addr, MaxRetries: 3,
 		Dialer: func(ctx context.Context, network, addr string) (net.Conn, error) {
 			if switched.Load() {
 				return second.DialContext(ctx, network, addr)
 			}
-			return first.DialContext(ctx, network, addr)
+			conn, err := first.DialContext(ctx, network, addr)
+			if err != nil {
+				return nil, err
+			}
+			return impatientConn{conn, &switched}, nil
 		},
 	})
 	t.Cleanup(func() { _ = client.Close() })
@@ -200,7 +217,7 @@ func retrying(t *testing.T, server *servertest.Server) (b *redisbackend.Backend,
 
 // The first copy lands after the release.
 func TestLateCopyByAClientThatRetries(t *testing.T) {
-	// Not parallel: the conformance suites would delay the calls that this test times.
+	t.Parallel()
 	b, link := retrying(t, start(t))
 	req := try("k")
 	release(t, b, acquire(t, b, req))
@@ -213,7 +230,7 @@ func TestLateCopyByAClientThatRetries(t *testing.T) {
 
 // The retry is refused, and the caller must learn that the first copy may still arrive.
 func TestRefusedCopyByAClientThatRetries(t *testing.T) {
-	// Not parallel: the conformance suites would delay the calls that this test times.
+	t.Parallel()
 	server := start(t)
 	b, _ := retrying(t, server)
 	acquire(t, open(t, server.URL), request("k"))
@@ -231,20 +248,22 @@ func TestNewcomerDoesNotOvertakeTheLiving(t *testing.T) {
 	server := start(t)
 	holder, newcomer := open(t, server.URL), open(t, server.URL)
 	held := acquire(t, holder, request("k"))
-	dying, die := context.WithCancel(t.Context())
-	dead := wait(dying, t, open(t, server.URL), request("k"), 1)
 	second, third := open(t, server.URL), open(t, server.URL)
+	deadWaiter(t, server)
 	secondGrant := wait(t.Context(), t, second, request("k"), 2)
 	thirdGrant := wait(t.Context(), t, third, request("k"), 3)
-	die() // without a clean-up, as a process does
-	<-dead
 	release(t, holder, held)
 	time.Sleep(320 * time.Millisecond) // more than the grace of the first
 	if _, err := newcomer.Acquire(t.Context(), try("k")); !errors.Is(err, locker.ErrHeld) {
 		t.Errorf("a newcomer got %v, want ErrHeld", err)
 	}
-	release(t, second, granted(t, secondGrant, 10*time.Second).lease)
-	release(t, third, granted(t, thirdGrant, 10*time.Second).lease)
+	// A stall can cost the second waiter its place. TestLiveWaiterKeepsItsPlace checks their order.
+	eventually(t, "a waiter is granted the lock", func() bool { return len(secondGrant)+len(thirdGrant) > 0 })
+	if len(secondGrant) == 0 {
+		second, secondGrant, third, thirdGrant = third, thirdGrant, second, secondGrant
+	}
+	release(t, second, granted(t, secondGrant, eventTimeout).lease)
+	release(t, third, granted(t, thirdGrant, eventTimeout).lease)
 }
 
 // A hundred waiters died together. Those behind them are alive, and come before a newcomer.
@@ -330,12 +349,12 @@ func TestExtendOverADeadConnection(t *testing.T) {
 	useSecond()
 	ctx, cancel := context.WithTimeout(t.Context(), 20*time.Second)
 	defer cancel()
-	first := make(chan error, 1)
+	first, sent := make(chan error, 1), link.Naming(lease.ID)
 	go func() {
 		_, err := b.Extend(ctx, lease)
 		first <- err
 	}()
-	time.Sleep(100 * time.Millisecond) // it is on its way
+	eventually(t, "the first renewal is sent", func() bool { return sent() > 0 })
 	if _, err := b.Extend(ctx, lease); err != nil {
 		t.Error(err)
 	}

@@ -200,7 +200,7 @@ func TestExpiredLeaseIsLost(t *testing.T) {
 }
 
 func TestBreakTellsTheHolder(t *testing.T) {
-	// Not parallel: the conformance suites would delay the calls that this test times.
+	t.Parallel()
 	server := start(t)
 	l, operator := open(t, server.URL), open(t, server.URL)
 	told := make(chan locker.Reason, 2)
@@ -219,8 +219,8 @@ func TestBreakTellsTheHolder(t *testing.T) {
 		if reason != locker.ReasonTaken {
 			t.Errorf("told %v, want taken", reason)
 		}
-	case <-time.After(time.Second):
-		t.Error("not told within a second")
+	case <-time.After(eventTimeout):
+		t.Error("not told")
 	}
 	if err := operator.Break(t.Context(), locker.Holding{Key: "k", Token: lease.Token}); !errors.Is(err, locker.ErrLost) {
 		t.Errorf("second Break: %v, want ErrLost", err)

@@ -13,7 +13,7 @@ func TestLimitedRights(t *testing.T) {
 	t.Parallel()
 	server := start(t)
 	rights := "user app on >s3cret ~locker:* &locker:* -@all +eval +evalsha +subscribe +publish +select +ping +info +time +get " +
-		"+set +pexpire +@sortedset +scan"
+		"+set +pexpire +@sortedset +scan +client|setname"
 	args := make([]any, 0, 40)
 	args = append(args, "acl", "setuser")
 	for right := range strings.FieldsSeq(strings.TrimPrefix(rights, "user ")) {
@@ -22,7 +22,7 @@ func TestLimitedRights(t *testing.T) {
 	if err := direct(t, server).Do(t.Context(), args...).Err(); err != nil {
 		t.Fatal(err)
 	}
-	l := open(t, "redis://app:s3cret@"+server.Addr+"/1")
+	l := open(t, "redis://app:s3cret@"+server.Addr+"/1?client_name=billing")
 	req := request("k")
 	req.Lost = func(locker.Reason) {}
 	lease := acquire(t, l, req)

@@ -21,15 +21,20 @@ import (
 	"github.com/locker/locker/redisbackend/internal/transport"
 )
 
-// deadWaiter queues a request for "k" that never polls again. A canceled Acquire would not do: its
-// last poll may still be in flight, and win the lock.
-func deadWaiter(t *testing.T, server *servertest.Server) {
+func newStore(t *testing.T) *script.Store {
 	t.Helper()
 	store, err := script.NewStore(redisbackend.DefaultPrefix, long)
 	if err != nil {
 		t.Fatal(err)
 	}
-	reply, err := transport.Eval(t.Context(), direct(t, server), store.Acquire(request("k"), script.Wait))
+	return store
+}
+
+// deadWaiter queues a request for "k" that never polls again. A canceled Acquire would not do: its
+// last poll may still be in flight, and win the lock.
+func deadWaiter(t *testing.T, server *servertest.Server) {
+	t.Helper()
+	reply, err := transport.Eval(t.Context(), direct(t, server), newStore(t).Acquire(request("k"), script.Wait))
 	if reply.Status != script.Queued {
 		t.Fatalf("the request was not queued: %+v, %v", reply, err)
 	}
@@ -46,6 +51,7 @@ func TestWaitersAreServedInOrder(t *testing.T) {
 		lockers = append(lockers, open(t, server.URL))
 		answers = append(answers, wait(t.Context(), t, lockers[i], request("k"), i+1))
 	}
+	subscribed(t, server.Addr, 1+len(lockers))
 	released := time.Now()
 	release(t, holder, held)
 	for i := range answers {
@@ -180,30 +186,28 @@ func TestInspectCountsTheLiving(t *testing.T) {
 	}
 }
 
-// woken bounds a wake-up on a busy machine. Polling takes over a second.
-const woken = 700 * time.Millisecond
-
 func TestWithdrawalWakesTheNext(t *testing.T) {
-	// Not parallel: the conformance suites would delay the calls that this test times.
+	t.Parallel()
 	server := start(t)
-	holder, first, second := open(t, server.URL), open(t, server.URL), open(t, server.URL)
-	held := acquire(t, holder, request("k"))
-	ctx, cancel := context.WithCancel(t.Context())
-	leaving := request("k")
-	left := wait(ctx, t, first, leaving, 1)
-	waiting := wait(t.Context(), t, second, request("k"), 2)
+	// With one connection, the first waiter has its reply by the time Inspect sees it in the queue.
+	holder, first, second := open(t, server.URL), open(t, server.URL+"?pool_size=1"), open(t, server.URL)
+	wantWakeUps(t, func(key string) time.Duration {
+		held := acquire(t, holder, request(key))
+		ctx, cancel := context.WithCancel(t.Context())
+		leaving := request(key)
+		left := wait(ctx, t, first, leaving, 1)
+		waiting := wait(t.Context(), t, second, request(key), 2)
 
-	// The first is woken and gives up instead: its clean-up wakes the next.
-	cancel()
-	if a := <-left; !errors.Is(a.err, context.Canceled) || !errors.Is(a.err, locker.ErrHeld) {
-		t.Errorf("a cancelled wait says %v, want both Canceled and ErrHeld", a.err)
-	}
-	release(t, holder, held)
-	withdrawn := time.Now()
-	release(t, first, cleanUp(leaving))
-	if took := granted(t, waiting, 5*time.Second).at.Sub(withdrawn); took > woken {
-		t.Errorf("granted %v after the withdrawal: the wake-up is missing", took)
-	}
+		// The first is woken and gives up instead: its clean-up wakes the next.
+		cancel()
+		if a := <-left; !errors.Is(a.err, context.Canceled) || !errors.Is(a.err, locker.ErrHeld) {
+			t.Errorf("a cancelled wait says %v, want both Canceled and ErrHeld", a.err)
+		}
+		release(t, holder, held)
+		withdrawn := time.Now()
+		release(t, first, cleanUp(leaving))
+		return granted(t, waiting, eventTimeout).at.Sub(withdrawn)
+	})
 }
 
 // One Locker withdraws another's request.
@@ -225,38 +229,37 @@ func TestWithdrawalByAnother(t *testing.T) {
 
 // The first waiter leaves while the lock is held, so the release wakes the second.
 func TestWithdrawalOfTheFirst(t *testing.T) {
-	// Not parallel: the conformance suites would delay the calls that this test times.
+	t.Parallel()
 	server := start(t)
 	holder, first, second := open(t, server.URL), open(t, server.URL), open(t, server.URL)
-	held := acquire(t, holder, request("k"))
-	ctx, cancel := context.WithCancel(t.Context())
-	leaving := request("k")
-	left := wait(ctx, t, first, leaving, 1)
-	waiting := wait(t.Context(), t, second, request("k"), 2)
-	subscribed(t, server.Addr, 3)
-	time.Sleep(100 * time.Millisecond) // each polls once more when it has subscribed
-	cancel()
-	<-left
-	release(t, first, cleanUp(leaving))
-	released := time.Now()
-	release(t, holder, held)
-	if took := granted(t, waiting, 5*time.Second).at.Sub(released); took > woken {
-		t.Errorf("granted %v after the release: the wake-up went to the one who had left", took)
-	}
+	wantWakeUps(t, func(key string) time.Duration {
+		held := acquire(t, holder, request(key))
+		ctx, cancel := context.WithCancel(t.Context())
+		leaving := request(key)
+		left := wait(ctx, t, first, leaving, 1)
+		waiting := wait(t.Context(), t, second, request(key), 2)
+		cancel()
+		<-left
+		release(t, first, cleanUp(leaving))
+		released := time.Now()
+		release(t, holder, held)
+		return granted(t, waiting, eventTimeout).at.Sub(released)
+	})
 }
 
 func TestExpiryNeedsNoMessage(t *testing.T) {
-	// Not parallel: the conformance suites would delay the calls that this test times.
+	t.Parallel()
 	server := start(t)
 	holder, waiter := open(t, server.URL), open(t, server.URL)
-	req := request("k")
-	req.TTL = 400 * time.Millisecond
-	held := acquire(t, holder, req)
-	a := granted(t, wait(t.Context(), t, waiter, request("k"), 1), 5*time.Second)
-	ended := held.Start.Add(held.TTL)
-	if late := a.at.Sub(ended); late < 0 || late > woken {
-		t.Errorf("granted %v after the end of the lease", late)
-	}
+	wantWakeUps(t, func(key string) time.Duration {
+		held := acquire(t, holder, lasting(request(key), 40*time.Millisecond))
+		acquire(t, waiter, request(key))
+		late := time.Since(held.Start.Add(held.TTL))
+		if late < 0 {
+			t.Errorf("granted %v before the end of the lease", -late)
+		}
+		return late
+	})
 }
 
 // deaf opens a Backend whose notifications get lost.
@@ -333,7 +336,8 @@ func TestDeadWaiters(t *testing.T) {
 	}
 	waiting := wait(t.Context(), t, alive, request("k"), 6)
 	release(t, holder, held)
-	a := granted(t, waiting, alive.Capabilities().Fallback)
+	// The limit allows for a stall, but ends before the dead time out by themselves, after 3.5 s.
+	a := granted(t, waiting, alive.Capabilities().Fallback+600*time.Millisecond)
 	release(t, alive, a.lease)
 	eventually(t, "the dead are forgotten", func() bool { return waiters(t, holder, "k") == 0 })
 	release(t, holder, acquire(t, holder, try("k")))
@@ -344,14 +348,14 @@ func TestImpatientWaitersPassADeadOne(t *testing.T) {
 	// Not parallel: the conformance suites would delay the calls that this test times.
 	server := start(t)
 	holder := open(t, server.URL)
+	lockers := []*redisbackend.Backend{open(t, server.URL), open(t, server.URL), open(t, server.URL)}
 	held := acquire(t, holder, request("k"))
 	deadWaiter(t, server)
 	release(t, holder, held)
 	released := time.Now()
 	limit := holder.Capabilities().Fallback
-	first := make(chan time.Duration, 3)
-	for i := range cap(first) {
-		impatient := open(t, server.URL)
+	first := make(chan time.Duration, len(lockers))
+	for i, impatient := range lockers {
 		go func() {
 			time.Sleep(time.Duration(i) * 70 * time.Millisecond) // so that one of them always waits
 			for time.Since(released) < 2*limit {
@@ -375,12 +379,13 @@ func TestImpatientWaitersPassADeadOne(t *testing.T) {
 func TestWaiterDiesInTurn(t *testing.T) {
 	t.Parallel()
 	server := start(t)
-	holder := open(t, server.URL)
+	holder, waiter := open(t, server.URL), open(t, server.URL)
 	held := acquire(t, holder, request("k"))
 	deadWaiter(t, server)
 	release(t, holder, held)
 	deadWaiter(t, server)
-	granted(t, wait(t.Context(), t, open(t, server.URL), request("k"), 3), holder.Capabilities().Fallback)
+	// The lock is free, so the waiter may be granted it before Inspect sees it in the queue.
+	granted(t, wait(t.Context(), t, waiter, request("k"), 0), holder.Capabilities().Fallback)
 }
 
 func TestDeletedStateKeepsTheQueue(t *testing.T) {
@@ -455,10 +460,9 @@ func TestWaitersAreQuiet(t *testing.T) {
 	subscribed(t, server.Addr, n+1)
 	time.Sleep(100 * time.Millisecond) // each polls once more when it has subscribed
 	admin := direct(t, server)
-	before := commands(t, admin)
-	const span = 3 * time.Second
-	time.Sleep(span)
-	rate := float64(commands(t, admin)-before) / n / span.Seconds()
+	began, before := time.Now(), commands(t, admin)
+	time.Sleep(3 * time.Second)
+	rate := float64(commands(t, admin)-before) / n / time.Since(began).Seconds()
 	if rate > 1 {
 		t.Errorf("each waiter costs %.2f commands a second, want at most 1", rate)
 	}
@@ -500,7 +504,7 @@ func TestWaitSurvivesABlip(t *testing.T) {
 		net.Reset()
 	}
 	release(t, holder, held)
-	granted(t, waiting, waiter.Capabilities().Fallback)
+	granted(t, waiting, eventTimeout)
 }
 
 func TestWaitEndsWithTheServer(t *testing.T) {

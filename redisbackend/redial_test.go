@@ -76,20 +76,16 @@ func TestServersAreBack(t *testing.T) {
 			}
 			t.Cleanup(func() { _ = l.Close() })
 			lease := acquire(t, l, try("k"))
-			extend := func() error {
-				ctx, cancel := context.WithTimeout(t.Context(), 500*time.Millisecond)
-				defer cancel()
-				_, err := l.Extend(ctx, lease)
-				return err
-			}
 			way.refuse(true)
 			for range 6 {
-				if err := extend(); err == nil {
+				ctx, cancel := context.WithTimeout(t.Context(), 500*time.Millisecond)
+				if _, err := l.Extend(ctx, lease); err == nil {
 					t.Error("extended without a connection")
 				}
+				cancel()
 			}
 			way.refuse(false)
-			if err := extend(); err != nil {
+			if _, err := l.Extend(t.Context(), lease); err != nil { // Extend does not retry
 				t.Errorf("extend by servers that can be reached again: %v", err)
 			}
 		})

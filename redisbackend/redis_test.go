@@ -2,6 +2,8 @@ package redisbackend_test
 
 import (
 	"context"
+	"fmt"
+	"net"
 	"testing"
 	"time"
 
@@ -16,6 +18,10 @@ import (
 
 // long is a TTL that does not end while a test runs.
 const long = time.Minute
+
+// eventTimeout bounds the wait for an event. It is well under long, so that the end of a lease
+// cannot stand in for the event.
+const eventTimeout = 15 * time.Second
 
 // start starts a private server.
 func start(t testing.TB, args ...string) *servertest.Server {
@@ -55,21 +61,9 @@ func lasting(req locker.Request, ttl time.Duration) locker.Request {
 	return req
 }
 
-func acquire(t testing.TB, l locker.Locker, req locker.Request) locker.Lease {
-	t.Helper()
-	lease, err := l.Acquire(t.Context(), req)
-	if err != nil {
-		t.Fatalf("acquire: %v", err)
-	}
-	return lease
-}
+var acquire = servertest.Acquire
 
-func release(t testing.TB, l locker.Locker, lease locker.Lease) {
-	t.Helper()
-	if err := l.Release(t.Context(), lease); err != nil {
-		t.Fatalf("release: %v", err)
-	}
-}
+var release = servertest.Release
 
 // cleanUp is the lease by which a caller withdraws a request.
 func cleanUp(req locker.Request) locker.Lease { return locker.Lease{Key: req.Key, ID: req.ID} }
@@ -102,14 +96,7 @@ func waiters(t testing.TB, l *redisbackend.Backend, key string) int {
 	return holding.Waiters
 }
 
-func eventually(t testing.TB, what string, is func() bool) {
-	t.Helper()
-	for deadline := time.Now().Add(30 * time.Second); !is(); time.Sleep(time.Millisecond) {
-		if time.Now().After(deadline) {
-			t.Fatalf("after 30 s it is still not so that %s", what)
-		}
-	}
-}
+var eventually = servertest.Eventually
 
 // granted waits for the end of a background Acquire.
 func granted(t testing.TB, answered <-chan answer, within time.Duration) answer {
@@ -124,4 +111,53 @@ func granted(t testing.TB, answered <-chan answer, within time.Duration) answer 
 		t.Fatalf("not granted within %v", within)
 		return answer{}
 	}
+}
+
+// wantWakeUps checks that waiters do not depend on their periodic poll, which comes after more than
+// a second. The function handoff returns how late a new waiter was granted the key. One handoff
+// cannot tell a poll from a stall of the machine, so the limit applies to the sum of several.
+func wantWakeUps(t *testing.T, handoff func(key string) time.Duration) {
+	t.Helper()
+	const handoffs = 8
+	var total time.Duration
+	for i := range handoffs {
+		total += handoff(fmt.Sprint(i))
+	}
+	if total > handoffs*time.Second/2 {
+		t.Errorf("%d handoffs took %v: the waiters were not woken", handoffs, total)
+	}
+}
+
+// tap observes a Locker's traffic. Its functions may block to delay it, and may be nil.
+type tap struct {
+	beforeWrite, afterRead func(addr string, data []byte)
+}
+
+func (p tap) dial(ctx context.Context, network, addr string) (net.Conn, error) {
+	conn, err := new(net.Dialer).DialContext(ctx, network, addr)
+	if err != nil {
+		return nil, err
+	}
+	return tappedConn{conn, p, addr}, nil
+}
+
+type tappedConn struct {
+	net.Conn
+	tap  tap
+	addr string
+}
+
+func (c tappedConn) Write(data []byte) (int, error) {
+	if c.tap.beforeWrite != nil {
+		c.tap.beforeWrite(c.addr, data)
+	}
+	return c.Conn.Write(data)
+}
+
+func (c tappedConn) Read(data []byte) (int, error) {
+	n, err := c.Conn.Read(data)
+	if c.tap.afterRead != nil {
+		c.tap.afterRead(c.addr, data[:n])
+	}
+	return n, err
 }

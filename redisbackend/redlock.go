@@ -5,7 +5,6 @@ import (
 	"context"
 	"fmt"
 	"log/slog"
-	"sync"
 	"time"
 
 	"github.com/redis/go-redis/v9"
@@ -22,6 +21,8 @@ var (
 	_ locker.Lister    = (*Redlock)(nil)
 	_ locker.Breaker   = (*Redlock)(nil)
 	_ locker.Reviewer  = (*Redlock)(nil)
+
+	_ locker.BatchExtender = (*Redlock)(nil)
 )
 
 // redlockName is Redlock's name in errors.
@@ -96,9 +97,6 @@ func newRedlock(ctx context.Context, configs []transport.Config, opts RedlockOpt
 	if !opts.Durable {
 		c.caps.EarlyFree = locker.EarlyFreeRestart // of a majority at once
 	}
-	var connecting sync.WaitGroup
-	defer connecting.Wait()
-	connecting.Go(func() { group.Connect(ctx) })
 	if err := c.start(ctx, group); err != nil {
 		return nil, err
 	}

@@ -15,6 +15,21 @@ import (
 	"github.com/locker/locker/redisbackend"
 )
 
+// awaitNoVotes waits until the servers have no vote for any of the leases. A vote that nobody
+// releases outlasts the wait.
+func awaitNoVotes(t *testing.T, servers []*servertest.Server, leases []locker.Lease) {
+	t.Helper()
+	for _, server := range servers {
+		l := open(t, server.URL)
+		for _, lease := range leases {
+			eventually(t, "the vote is released", func() bool {
+				holding, err := l.Inspect(t.Context(), lease.Key)
+				return err == nil && holding.Token == 0
+			})
+		}
+	}
+}
+
 // Servers that resume after a hang must not keep votes for locks that were released meanwhile.
 func TestRedlockAfterAHang(t *testing.T) {
 	servertest.Long(t)
@@ -48,7 +63,8 @@ func TestRedlockAfterAHang(t *testing.T) {
 					t.Fatal(err)
 				}
 			}
-			rest(t.Context(), 300*time.Millisecond) // they have served everything
+			rest(t.Context(), 300*time.Millisecond) // for the late votes to arrive
+			awaitNoVotes(t, group.Members[3:], leases)
 			if err := group.Members[0].Kill(t.Context()); err != nil {
 				t.Fatal(err)
 			}
@@ -61,7 +77,7 @@ func TestRedlockAfterAHang(t *testing.T) {
 	}
 }
 
-// stalling is a network that delays requests and new connections.
+// stalling is a network that delays requests, and on which dials soon time out.
 type stalling struct {
 	mu    sync.Mutex
 	stall chan struct{} // nil: it works
@@ -75,6 +91,8 @@ func (s *stalling) dial(ctx context.Context, network, addr string) (net.Conn, er
 	if stall != nil {
 		select {
 		case <-stall:
+		case <-time.After(300 * time.Millisecond):
+			return nil, context.DeadlineExceeded
 		case <-ctx.Done():
 			return nil, ctx.Err()
 		}
@@ -116,7 +134,7 @@ func TestRedlockReleaseOverABadLink(t *testing.T) {
 	group := servertest.RedisServers(t, 3)
 	var link stalling
 	redistest.Remember(t, group, redisbackend.DefaultPrefix)
-	l := openRedlockConfig(t, group.URL+"?durable=true&dial_timeout=300ms", locker.Config{Dial: func(ctx context.Context, network, addr string) (net.Conn, error) {
+	l := openRedlockConfig(t, group.URL+"?durable=true", locker.Config{Dial: func(ctx context.Context, network, addr string) (net.Conn, error) {
 		if addr == group.Members[2].Addr {
 			return link.dial(ctx, network, addr)
 		}
@@ -140,7 +158,8 @@ func TestRedlockReleaseOverABadLink(t *testing.T) {
 		arrive()
 	}
 	link.mu.Unlock()
-	rest(t.Context(), 500*time.Millisecond)
+	rest(t.Context(), 300*time.Millisecond) // for the late votes to arrive
+	awaitNoVotes(t, group.Members[2:], leases)
 	if err := group.Members[0].Kill(t.Context()); err != nil {
 		t.Fatal(err)
 	}

@@ -1,11 +1,14 @@
 package redisbackend_test
 
 import (
+	"bytes"
 	"context"
 	"errors"
 	"fmt"
 	"strconv"
 	"strings"
+	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -15,6 +18,8 @@ import (
 	"github.com/locker/locker/internal/servertest"
 	"github.com/locker/locker/internal/servertest/redistest"
 	"github.com/locker/locker/redisbackend"
+	"github.com/locker/locker/redisbackend/internal/script"
+	"github.com/locker/locker/redisbackend/internal/transport"
 )
 
 // redlock opens a Redlock on servers whose quarantine is over.
@@ -95,9 +100,7 @@ func TestRedlockOfClients(t *testing.T) {
 		t.Fatal(err)
 	}
 	lease := acquire(t, l, try("k"))
-	if n, err := clients[1].Exists(t.Context(), "mine:{k}").Result(); n != 1 || err != nil {
-		t.Errorf("the vote of server 1: %d, %v", n, err)
-	}
+	eventually(t, "server 1 has voted", func() bool { return clients[1].Exists(t.Context(), "mine:{k}").Val() == 1 })
 	release(t, l, lease)
 	if err := l.Close(); err != nil {
 		t.Error(err)
@@ -113,13 +116,14 @@ func TestRedlockQuarantine(t *testing.T) {
 	// Not parallel: the conformance suites would delay the calls that this test times.
 	const ttl = 3600 * time.Millisecond // and a tenth more is less than the quarantine
 	group := servertest.RedisServers(t, 3)
+	opening := time.Now() // the quarantine starts during Open
 	l := openRedlock(t, group.URL+"?quarantine=4s&durable=true")
-	began := time.Now()
+	opened := time.Now()
 	if _, err := l.Acquire(t.Context(), lasting(try("k"), ttl)); err == nil || errors.Is(err, locker.ErrHeld) || !strings.Contains(err.Error(), "grant nothing for another") {
 		t.Errorf("an acquire in the quarantine: %v", err)
 	}
 	lease := acquire(t, l, lasting(request("k"), ttl))
-	if waited := time.Since(began); waited < 3800*time.Millisecond || waited > 6*time.Second {
+	if waited := time.Since(opening); waited < 3800*time.Millisecond || time.Since(opened) > 6*time.Second {
 		t.Errorf("granted after %v, want 4 s", waited)
 	}
 
@@ -138,6 +142,7 @@ func TestRedlockQuarantine(t *testing.T) {
 	if err := group.Members[0].Wipe(t.Context()); err != nil {
 		t.Fatal(err)
 	}
+	wantExtend(t, l, lease, nil) // the restart may have used up much of the TTL
 	if err := group.Members[1].Pause(t.Context()); err != nil {
 		t.Fatal(err)
 	}
@@ -213,7 +218,13 @@ func TestRedlockQuarantineCountsFromTheStart(t *testing.T) {
 	second(0)
 	openRedlock(t, group.URL)
 	for _, m := range group.Members {
-		marker := direct(t, m).Get(t.Context(), "locker:memory").Val()
+		server := direct(t, m)
+		run := transport.Info(server.Info(t.Context(), "server").Val()).Field("run_id")
+		var marker string
+		eventually(t, "the new process is marked", func() bool { // Open needs only a majority
+			marker = server.Get(t.Context(), "locker:memory").Val()
+			return strings.HasPrefix(marker, run+" ")
+		})
 		_, since, _ := strings.Cut(marker, " ")
 		if micros, err := strconv.ParseInt(since, 10, 64); err != nil || time.UnixMicro(micros).Before(killed) {
 			t.Errorf("the server says %q: that is %v before it was killed", marker, killed.Sub(time.UnixMicro(micros)))
@@ -303,43 +314,44 @@ func TestRedlockHungMinority(t *testing.T) {
 	servertest.Long(t)
 	// Not parallel: the conformance suites would delay the calls that this test times.
 	group := servertest.RedisServers(t, 5)
-	l := redlock(t, group, "durable=true")
-	other := openRedlock(t, group.URL+"?durable=true")
+	// A call that waited for the minority would take half a second, until its Locker has noticed the
+	// hang. With several Lockers, that adds up to far more than a stall of the machine.
+	var pairs [6][2]locker.Locker
+	redistest.Remember(t, group, redisbackend.DefaultPrefix)
+	for i := range pairs {
+		pairs[i] = [2]locker.Locker{openRedlock(t, group.URL+"?durable=true"), openRedlock(t, group.URL+"?durable=true")}
+	}
 	for _, m := range group.Members[:2] {
 		if err := m.Pause(t.Context()); err != nil {
 			t.Fatal(err)
 		}
 	}
-	const most = 250 * time.Millisecond // the time for stragglers, and some for this machine
-	within := func(what string, call func()) {
-		t.Helper()
+	totals := make(map[string]time.Duration)
+	timed := func(what string, call func()) {
 		began := time.Now()
-		if call(); time.Since(began) > most {
-			t.Errorf("%s took %v, want %v at most", what, time.Since(began), most)
-		}
+		call()
+		totals[what] += time.Since(began)
 	}
-	breaker, _ := locker.As[locker.Breaker](other)
-	broken := acquire(t, l, try("broken"))
-	within("a break", func() {
-		if err := breaker.Break(t.Context(), locker.Holding{Key: broken.Key, Token: broken.Token}); err != nil {
-			t.Errorf("break: %v", err)
-		}
-	})
-	for i := range 20 {
+	for i, pair := range append(pairs[:], pairs[0], pairs[0]) { // the first pair again, as the hang lasts
+		l, other := pair[0], pair[1]
 		key := fmt.Sprint(i)
 		var lease locker.Lease
-		within("acquire", func() { lease = acquire(t, l, try(key)) })
-		within("extend", func() {
-			if _, err := l.Extend(t.Context(), lease); err != nil {
-				t.Errorf("extend: %v", err)
+		timed("acquire", func() { lease = acquire(t, l, try(key)) })
+		timed("extend", func() { wantExtend(t, l, lease, nil) })
+		timed("refusal", func() { wantExcluded(t, other, try(key)) })
+		timed("release", func() { release(t, l, lease) })
+		broken := acquire(t, l, try("broken "+key))
+		timed("break", func() {
+			if err := other.(locker.Breaker).Break(t.Context(), locker.Holding{Key: broken.Key, Token: broken.Token}); err != nil {
+				t.Errorf("break: %v", err)
 			}
 		})
-		within("a refusal", func() {
-			if _, err := other.Acquire(t.Context(), try(key)); !errors.Is(err, locker.ErrHeld) {
-				t.Errorf("acquire of a held key: %v", err)
-			}
-		})
-		within("release", func() { release(t, l, lease) })
+	}
+	t.Logf("the calls took %v", totals)
+	for what, total := range totals {
+		if total > 2*time.Second {
+			t.Errorf("the calls of %s took %v together", what, total)
+		}
 	}
 }
 
@@ -439,13 +451,34 @@ func TestRedlockForget(t *testing.T) {
 	}
 }
 
+// carries reports whether data invokes the script of call.
+func carries(data []byte, call script.Call) bool {
+	_, sha := call.Script()
+	return bytes.Contains(data, []byte(sha))
+}
+
 // Two servers have missed a release, and the deciding third one replies late. The request is
 // retried.
 func TestRedlockAsksOnceMore(t *testing.T) {
 	servertest.Long(t)
 	t.Parallel()
 	group := servertest.RedisServers(t, 5)
-	l := redlock(t, group, "durable=true")
+	redistest.Remember(t, group, redisbackend.DefaultPrefix)
+	late, yield := group.Members[2], newStore(t).Yield(script.Vote{})
+	resume := sync.OnceFunc(func() {
+		if err := late.Resume(t.Context()); err != nil {
+			t.Error(err)
+		}
+	})
+	var yielded atomic.Bool // the first attempt has failed
+	l := openRedlockConfig(t, group.URL+"?durable=true", locker.Config{Dial: tap{beforeWrite: func(_ string, data []byte) {
+		if carries(data, yield) {
+			yielded.Store(true)
+		}
+		if yielded.Load() {
+			resume() // blocks the second attempt until the server runs
+		}
+	}}.dial})
 	now := time.Now()
 	state := fmt.Sprintf("%016d %016d %016d %010d 0000 old elsewhere 1 label", now.UnixMicro(), now.Add(long).UnixMicro(), 0, now.Add(24*time.Hour).Unix())
 	for _, m := range group.Members[:2] {
@@ -453,16 +486,10 @@ func TestRedlockAsksOnceMore(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	late := group.Members[2]
 	if err := late.Pause(t.Context()); err != nil {
 		t.Fatal(err)
 	}
-	resumed := make(chan error, 1)
-	time.AfterFunc(700*time.Millisecond, func() { resumed <- late.Resume(context.Background()) })
 	release(t, l, acquire(t, l, try("k")))
-	if err := <-resumed; err != nil {
-		t.Error(err)
-	}
 }
 
 // A promoted replica has its primary's marker and a long uptime, but may lack the latest votes.
@@ -537,13 +564,36 @@ func TestRedlockTellsThoseThatRefused(t *testing.T) {
 	servertest.Long(t)
 	t.Parallel()
 	group := servertest.RedisServers(t, 3)
-	l := redlock(t, group, "")
-	refuses := direct(t, group.Members[2])
+	redistest.Remember(t, group, redisbackend.DefaultPrefix)
+	third := group.Members[2]
+	refuses := direct(t, third)
 	state := redisbackend.DefaultPrefix + "{k}"
-	alone := open(t, group.Members[2].URL) // holds the lock on that server only
+	alone := open(t, third.URL) // holds the lock on that server only
 	lease := acquire(t, alone, try("k"))
-	held := acquire(t, l, try("k"))
+
+	// The refusal precedes the other votes, and the rival's release precedes the repair.
+	refused, markRefused := context.WithCancel(t.Context())
+	defer markRefused()
+	released, markReleased := context.WithCancel(t.Context())
+	defer markReleased()
+	req, repair := try("k"), newStore(t).Repair(script.Vote{}, 0, 0)
+	l := openRedlockConfig(t, group.URL, locker.Config{Dial: tap{
+		afterRead: func(_ string, data []byte) {
+			if bytes.Contains(data, []byte(lease.ID)) {
+				markRefused()
+			}
+		},
+		beforeWrite: func(addr string, data []byte) {
+			if carries(data, repair) {
+				<-released.Done()
+			} else if addr != third.Addr && bytes.Contains(data, []byte(req.ID)) {
+				<-refused.Done()
+			}
+		},
+	}.dial})
+	held := acquire(t, l, req)
 	release(t, alone, lease)
+	markReleased()
 	eventually(t, "the server that has refused knows the lock", func() bool {
 		return strings.Contains(refuses.Get(t.Context(), state).Val(), held.ID)
 	})

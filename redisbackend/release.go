@@ -2,10 +2,15 @@ package redisbackend
 
 import (
 	"context"
+	"errors"
 
 	"github.com/locker/locker"
+	"github.com/locker/locker/internal/backend"
 	"github.com/locker/locker/redisbackend/internal/script"
 )
+
+var errNotWithdrawn = backend.Unavailable(errors.New(
+	"the server is out of memory, and cannot record the withdrawal of a request that may still arrive"))
 
 // Release implements [locker.Locker].
 func (b *Backend) Release(ctx context.Context, lease locker.Lease) error {
@@ -17,8 +22,15 @@ func (b *Backend) Release(ctx context.Context, lease locker.Lease) error {
 		} else if g.stray {
 			kind = script.ReleaseLate
 		}
-		res, err := b.router.Do(ctx, b.core.store.Release(lease.Key, lease.ID, kind))
-		if err == nil && res.Status != script.OK {
+		release := b.core.store.Release
+		if g == nil || g.shared { // a withdrawal does not say what it is for
+			release = b.core.store.ReleaseShared
+		}
+		res, err := b.do(ctx, release(lease.Key, lease.ID, kind))
+		switch {
+		case res.Status == script.Full && b.strays.Has(lease.ID):
+			return errNotWithdrawn
+		case res.Status == script.Lost:
 			return locker.ErrLost
 		}
 		return err

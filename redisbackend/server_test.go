@@ -3,12 +3,14 @@ package redisbackend_test
 import (
 	"bufio"
 	"context"
+	"crypto/x509"
 	"errors"
 	"fmt"
 	"net"
 	"os"
 	"slices"
 	"strings"
+	"sync"
 	"testing"
 	"time"
 
@@ -22,10 +24,20 @@ import (
 // refuses checks that opening the URL fails promptly, with the given words and without the password.
 func refuses(t *testing.T, rawURL string, words ...string) {
 	t.Helper()
+	refusesConfig(t, rawURL, locker.Config{}, words...)
+}
+
+// loadRoots loads the system's certificates. With the race detector, that can use up the time limit
+// of the first TLS handshake.
+var loadRoots = sync.OnceFunc(func() { _, _ = x509.SystemCertPool() })
+
+func refusesConfig(t *testing.T, rawURL string, cfg locker.Config, words ...string) {
+	t.Helper()
+	loadRoots()
 	begun := time.Now()
 	ctx, cancel := context.WithTimeout(t.Context(), 8*time.Second)
 	defer cancel()
-	l, err := locker.OpenLocker(ctx, rawURL, locker.Config{})
+	l, err := locker.OpenLocker(ctx, rawURL, cfg)
 	if err == nil {
 		_ = l.Close()
 		t.Errorf("%s was opened", rawURL)
@@ -269,14 +281,7 @@ func TestReplicas(t *testing.T) {
 	if err := replica.ReplicaOf(t.Context(), host, port).Err(); err != nil {
 		t.Fatal(err)
 	}
-	eventually(t, "the replica confirms what is written", func() bool {
-		pipe := admin.Pipeline()
-		pipe.Set(t.Context(), "written", "", time.Minute)
-		confirmed := pipe.Do(t.Context(), "wait", 1, 100)
-		_, err := pipe.Exec(t.Context())
-		n, _ := confirmed.Int()
-		return err == nil && n == 1
-	})
+	awaitReplica(t, admin)
 	lease := acquire(t, l, request("k"))
 	if n := replica.Exists(t.Context(), "locker:{k}").Val(); n != 1 {
 		t.Error("the lock was granted, and the replica does not know it")
@@ -297,33 +302,47 @@ func TestReplicas(t *testing.T) {
 	}
 }
 
+// awaitReplica waits until a replica confirms writes, which can be a second after it is online.
+func awaitReplica(t *testing.T, primary *redis.Client) {
+	t.Helper()
+	eventually(t, "the replica confirms what is written", func() bool {
+		pipe := primary.Pipeline()
+		pipe.Set(t.Context(), "written", "", time.Minute)
+		confirmed := pipe.Do(t.Context(), "wait", 1, 100)
+		_, err := pipe.Exec(t.Context())
+		n, _ := confirmed.Int()
+		return err == nil && n == 1
+	})
+}
+
 // A slow replica delays a grant but does not fail it.
 func TestSlowReplica(t *testing.T) {
 	t.Parallel()
 	primary := start(t, "--repl-diskless-sync-delay", "0")
 	replica := start(t, "--replicaof", strings.ReplaceAll(primary.Addr, ":", " "))
 	admin := direct(t, primary)
-	eventually(t, "the replica is there", func() bool {
-		return strings.Contains(admin.Info(t.Context(), "replication").Val(), "state=online")
-	})
+	awaitReplica(t, admin)
 	l := open(t, primary.URL+"?replicas=1")
 	release(t, l, acquire(t, l, request("k")))
 	if err := replica.Pause(t.Context()); err != nil {
 		t.Fatal(err)
 	}
-	resumed := make(chan error, 1)
-	time.AfterFunc(300*time.Millisecond, func() { resumed <- replica.Resume(context.WithoutCancel(t.Context())) })
-	began := time.Now()
-	lease, err := l.Acquire(t.Context(), request("k"))
-	if err != nil || time.Since(began) < 200*time.Millisecond {
-		t.Errorf("acquire with a replica that confirms after 300 ms, after %v: %v", time.Since(began), err)
+	answered := make(chan answer, 1)
+	go func() {
+		lease, err := l.Acquire(t.Context(), request("k"))
+		answered <- answer{lease: lease, err: err}
+	}()
+	eventually(t, "the primary waits for the replica", func() bool {
+		return len(answered) > 0 || strings.Contains(admin.Info(t.Context(), "clients").Val(), "blocked_clients:1")
+	})
+	time.Sleep(200 * time.Millisecond)
+	if len(answered) > 0 {
+		t.Fatalf("Acquire returned before the replica had confirmed: %v", (<-answered).err)
 	}
-	if err := <-resumed; err != nil {
+	if err := replica.Resume(t.Context()); err != nil {
 		t.Fatal(err)
 	}
-	if err == nil {
-		release(t, l, lease)
-	}
+	release(t, l, granted(t, answered, eventTimeout).lease)
 }
 
 func TestForeignKey(t *testing.T) {

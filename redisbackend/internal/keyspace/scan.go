@@ -3,6 +3,7 @@ package keyspace
 
 import (
 	"context"
+	"strings"
 
 	"github.com/redis/go-redis/v9"
 
@@ -15,8 +16,9 @@ const pageSize = 500
 
 // Page is one step of a scan.
 type Page struct {
-	Names []string // of locks, held or not
-	Next  uint64   // the next cursor; 0 at the end
+	Names  []string // of locks, held or not
+	Shared []string // names of locks that have a set of readers
+	Next   uint64   // the next cursor; 0 at the end
 }
 
 // Scan returns the page at cursor.
@@ -27,6 +29,8 @@ func Scan(ctx context.Context, n *transport.Node, store *script.Store, cursor ui
 		for _, key := range keys {
 			if name, ok := store.Name(key); ok {
 				page.Names = append(page.Names, name)
+			} else if name, ok := store.Name(strings.TrimSuffix(key, script.ReadersSuffix)); ok {
+				page.Shared = append(page.Shared, name)
 			}
 		}
 		return page, err

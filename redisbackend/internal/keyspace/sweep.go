@@ -3,7 +3,6 @@ package keyspace
 import (
 	"context"
 	"math/rand/v2"
-	"sync/atomic"
 	"time"
 
 	"github.com/redis/go-redis/v9"
@@ -20,17 +19,19 @@ const (
 	sweepThreshold = pageSize / 100
 )
 
-// Sweeper restores the expiry of pinned locks that were never released. Exclusion does not depend
-// on it: a lease ends at the time stored in its key.
+// Sweeper restores the expiry of pinned locks that were never released, and deletes their
+// sets of readers. Exclusion does not depend on it: a lease ends at the time stored in its key.
 type Sweeper struct {
 	Store     *script.Store
 	Primaries func(context.Context) ([]*transport.Node, error)
+	Redlock   bool
 	cursors   map[string]uint64 // by address
 }
 
-// Run sweeps until ctx ends. It also turns pinning on if a server's policy changes to need it.
-func (s *Sweeper) Run(ctx context.Context) {
-	if s.Store.Pinned() {
+// Run sweeps until ctx ends, and begins at once if now is true. It also turns pinning on if a
+// server's policy changes to need it.
+func (s *Sweeper) Run(ctx context.Context, now bool) {
+	if now {
 		s.step(ctx)
 	}
 	for transport.Sleep(ctx, sweepInterval) {
@@ -43,10 +44,15 @@ func (s *Sweeper) step(ctx context.Context) {
 	nodes, _ := s.Primaries(ctx)
 	cursors := make(map[string]uint64)
 	for _, n := range nodes {
-		if !s.Store.Pinned() && !needsPinning(ctx, n) {
+		info, err := transport.Query(ctx, n, func(ctx context.Context, client redis.UniversalClient) (string, error) {
+			return client.Info(ctx).Result()
+		})
+		if err == nil && review.NeedsPinning(transport.Info(info)) {
+			s.Store.Pin()
+		}
+		if err != nil && !transport.IsReply(err) || !review.MayHavePinned(transport.Info(info), s.Redlock) {
 			continue
 		}
-		s.Store.Pin()
 		cursor, ok := s.cursors[n.Addr]
 		if !ok {
 			// Short-lived processes must not all sweep the same page. Redis accepts any cursor,
@@ -58,27 +64,45 @@ func (s *Sweeper) step(ctx context.Context) {
 	s.cursors = cursors
 }
 
-func needsPinning(ctx context.Context, n *transport.Node) bool {
-	info, err := transport.Query(ctx, n, func(ctx context.Context, client redis.UniversalClient) (string, error) {
-		return client.Info(ctx, "memory").Result()
-	})
-	return err == nil && review.NeedsPinning(transport.Info(info))
-}
-
 func (s *Sweeper) sweep(ctx context.Context, n *transport.Node, cursor uint64) (next uint64) {
 	for {
 		page, err := Scan(ctx, n, s.Store, cursor)
 		if err != nil {
 			return 0
 		}
-		var reclaimed atomic.Int32
-		transport.Each(page.Names, func(_ int, name string) {
-			if res, err := n.Do(ctx, s.Store.Reclaim(name)); err == nil && res.Status == script.OK {
-				reclaimed.Add(1)
+		reclaimed, calls := 0, s.reclaims(ctx, n, page.Names)
+		for _, name := range page.Shared {
+			calls = append(calls, s.Store.ReclaimReaders(name))
+		}
+		for _, res := range n.Do(ctx, calls...) {
+			if res.Status == script.OK {
+				reclaimed++
 			}
-		})
-		if cursor = page.Next; reclaimed.Load() < sweepThreshold {
+		}
+		if cursor = page.Next; reclaimed < sweepThreshold {
 			return cursor
 		}
 	}
+}
+
+// reclaims reads the named locks, and returns a call for each that is abandoned.
+func (s *Sweeper) reclaims(ctx context.Context, n *transport.Node, names []string) []script.Call {
+	if len(names) == 0 {
+		return nil
+	}
+	calls, _ := transport.Query(ctx, n, func(ctx context.Context, client redis.UniversalClient) (calls []script.Call, _ error) {
+		pipe := client.Pipeline()
+		now, states := pipe.Time(ctx), make([]*redis.StringCmd, len(names))
+		for i, name := range names {
+			states[i] = pipe.Get(ctx, s.Store.StateKey(name))
+		}
+		_, _ = pipe.Exec(ctx) // a key that is gone or holds something else has no state
+		for i, name := range names {
+			if script.IsAbandoned(states[i].Val(), script.Time(now.Val().UnixMicro())) {
+				calls = append(calls, s.Store.Reclaim(name))
+			}
+		}
+		return calls, now.Err()
+	})
+	return calls
 }

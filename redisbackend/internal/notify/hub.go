@@ -34,10 +34,10 @@ type LossCheck func(ctx context.Context, key, id string) (lost bool, err error)
 // Hub shares one subscription among a Locker's requests. It subscribes in the background when the
 // first request needs it.
 type Hub struct {
-	gate    *backend.Gate
 	start   func()
 	isLost  LossCheck
 	refused atomic.Bool
+	missed  chan struct{} // events may have been missed
 
 	mu       sync.Mutex
 	watchers map[string]*Watcher // by request ID
@@ -45,9 +45,12 @@ type Hub struct {
 
 // NewHub returns a Hub that runs until gate closes.
 func NewHub(gate *backend.Gate, source Source, channel string, isLost LossCheck) *Hub {
-	h := &Hub{gate: gate, isLost: isLost, watchers: make(map[string]*Watcher)}
+	h := &Hub{isLost: isLost, missed: make(chan struct{}, 1), watchers: make(map[string]*Watcher)}
 	sub := Subscription{Source: source, Channel: channel, OnSubscribe: h.catchUp, OnMessage: h.deliver}
-	h.start = sync.OnceFunc(func() { gate.Go(sub.Run) })
+	h.start = sync.OnceFunc(func() {
+		gate.Go(sub.Run)
+		gate.Go(h.check)
+	})
 	return h
 }
 
@@ -90,7 +93,7 @@ func (h *Hub) deliver(payload string) {
 	case "wake":
 		h.mu.Lock()
 		defer h.mu.Unlock()
-		if w := h.watchers[id]; w != nil {
+		if w := h.watchers[strings.TrimSuffix(id, "\x7f")]; w != nil { // a reader's mark
 			w.wake()
 		}
 	case "lost":
@@ -109,25 +112,47 @@ func (h *Hub) catchUp(accepted bool) {
 	h.refused.Store(!accepted)
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	var held []locker.Holding
-	for id, w := range h.watchers {
+	for _, w := range h.watchers {
 		w.wake()
-		if w.held {
-			held = append(held, locker.Holding{Key: w.Key, ID: id})
-		}
 	}
-	h.gate.Go(func(ctx context.Context) {
-		transport.Each(held, func(_ int, lock locker.Holding) { h.check(ctx, lock) })
-	})
+	select {
+	case h.missed <- struct{}{}:
+	default:
+	}
 }
 
-func (h *Hub) check(ctx context.Context, lock locker.Holding) {
-	for range 3 { // whatever ended the subscription may have broken other connections too
-		if lost, err := h.isLost(ctx, lock.Key, lock.ID); err == nil {
-			if lost {
-				h.lose(lock.ID)
-			}
+// check looks for lost locks after each catchUp, one pass at a time. A pass ends at the first error,
+// and leaves the rest to the renewals.
+func (h *Hub) check(ctx context.Context) {
+	for {
+		select {
+		case <-h.missed:
+		case <-ctx.Done():
 			return
 		}
+		var failed atomic.Bool
+		transport.Each(h.held(), func(_ int, lock heldLock) {
+			if failed.Load() {
+				return
+			}
+			if lost, err := h.isLost(ctx, lock.key, lock.id); err != nil {
+				failed.Store(true)
+			} else if lost {
+				h.lose(lock.id)
+			}
+		})
 	}
+}
+
+type heldLock struct{ key, id string }
+
+func (h *Hub) held() (locks []heldLock) {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	for id, w := range h.watchers {
+		if w.held {
+			locks = append(locks, heldLock{w.Key, id})
+		}
+	}
+	return locks
 }

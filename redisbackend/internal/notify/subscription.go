@@ -21,7 +21,7 @@ const (
 
 // Source opens subscriptions.
 type Source interface {
-	Subscribe(ctx context.Context, channel string) *redis.PubSub
+	Subscribe(ctx context.Context, channel string) (transport.Subscription, error)
 }
 
 // Subscription listens on a channel and reconnects as needed. Its callbacks must not block.
@@ -54,16 +54,19 @@ func (s Subscription) Run(ctx context.Context) {
 
 // listen serves one connection until it fails.
 func (s Subscription) listen(ctx context.Context) (subscribed bool, _ error) {
-	sub := s.Source.Subscribe(ctx, s.Channel)
+	sub, err := s.Source.Subscribe(ctx, s.Channel)
+	if err != nil {
+		return false, err
+	}
 	defer sub.Close()
-	defer context.AfterFunc(ctx, func() { _ = sub.Close() })()
+	defer context.AfterFunc(ctx, sub.Close)()
 	// A canceled context keeps go-redis from reconnecting by itself, without a backoff.
 	noRedial, cancel := context.WithCancel(ctx)
 	cancel()
 	for expecting := true; ; {
 		timeout := cmp.Or(s.pingInterval, pingInterval)
 		if expecting {
-			timeout = transport.DefaultTimeout
+			timeout = transport.Timeout
 		}
 		msg, err := sub.ReceiveTimeout(noRedial, timeout)
 		idle := !expecting && errors.Is(err, os.ErrDeadlineExceeded)

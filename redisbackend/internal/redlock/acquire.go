@@ -25,23 +25,26 @@ type Claim struct {
 	group    *Group
 	vote     script.Vote  // the latest attempt
 	loose    []*server    // where failed attempts may have left a vote
+	queued   bool         // on some server
 	revoked  atomic.Int32 // servers that have reported the lock broken
 	released atomic.Bool
 }
 
 // Acquire waits until a majority grants the request. With fastPoll it expects no wake-ups.
+// It returns the Claim even if it fails.
 func (g *Group) Acquire(ctx context.Context, req locker.Request, fastPoll bool) (locker.Lease, *Claim, error) {
-	if err := g.checkTTL(req.TTL); err != nil {
-		return locker.Lease{}, nil, err
-	}
 	c := &Claim{group: g, vote: script.Vote{Request: req, Arrival: g.propose(), Quarantine: g.Quarantine}}
-	loop := waiting.Loop{Quorum: g.quorum, Poll: func(ctx context.Context, mode script.Mode) (waiting.Outcome, error) {
+	if err := g.checkTTL(req.TTL); err != nil {
+		return locker.Lease{}, c, err
+	}
+	loop := waiting.Loop{Quorum: g.quorum, Closed: g.gate.Context().Done()}
+	loop.Poll = func(ctx context.Context, mode script.Mode) (waiting.Outcome, error) {
 		out, err := c.poll(ctx, mode)
 		if fastPoll || !slices.ContainsFunc(g.servers, func(s *server) bool { return !s.hub.Refused() }) {
 			out.Delay = min(out.Delay, waiting.FastPoll)
 		}
 		return out, err
-	}}
+	}
 	watcher := notify.Watcher{Key: req.Key}
 	if !req.NoWait {
 		wake := make(chan struct{}, 2*len(g.servers))
@@ -60,13 +63,16 @@ func (g *Group) Acquire(ctx context.Context, req locker.Request, fastPoll bool) 
 	out, err := loop.Run(ctx)
 	if err != nil {
 		g.unwatch(req.ID)
-		return locker.Lease{}, nil, err
+		return locker.Lease{}, c, err
 	}
 	for _, s := range g.servers {
 		s.hub.Granted(req.ID)
 	}
 	return out.Lease, c, nil
 }
+
+// Pending reports whether a request that failed may have a vote or a place in a queue.
+func (c *Claim) Pending() bool { return c.queued || len(c.loose) > 0 }
 
 func (g *Group) unwatch(id string) {
 	for _, s := range g.servers {
@@ -89,7 +95,7 @@ func (c *Claim) poll(ctx context.Context, mode script.Mode) (waiting.Outcome, er
 		v, err = c.attempt(ctx)
 	}
 	if v.Refusal != nil {
-		rd := c.group.undo(c.loose, c.group.Store.Release(c.vote.Key, c.vote.ID, script.Withdraw))
+		rd := c.group.undo(ctx, c.loose, c.group.Store.Release(c.vote.Key, c.vote.ID, script.Withdraw))
 		rd.decided()
 		_ = slices.Collect(rd.replies(ctx))
 	}
@@ -109,8 +115,9 @@ func (c *Claim) attempt(ctx context.Context) (verdict, error) {
 		}
 		return verdict{Outcome: waiting.Outcome{Lease: script.Lease(c.vote.Request, token, e.began)}}, nil
 	}
-	unsettled := slices.DeleteFunc(slices.Clone(g.servers), func(s *server) bool { return e.ballots[s.index].declined })
-	g.undo(unsettled, g.Store.Yield(c.vote))
+	unsettled := e.unsettled()
+	c.queued = c.queued || len(e.refusals) > 0 && c.vote.Mode != script.Once
+	g.undo(ctx, unsettled, g.Store.Yield(c.vote))
 	for _, s := range unsettled {
 		if !slices.Contains(c.loose, s) {
 			c.loose = append(c.loose, s)

@@ -67,8 +67,8 @@ func (g *Group) Inspect(ctx context.Context, key string) (locker.Holding, error)
 // isLost reports whether a request has lost its vote on s, and its majority. The first alone proves
 // nothing, because s may never have voted for it.
 func (g *Group) isLost(ctx context.Context, s *server, key, id string) (bool, error) {
-	if res, err := s.Do(ctx, g.Store.Inspect(key)); err != nil || res.ID == id {
-		return false, err
+	if res := s.Do(ctx, g.Store.Inspect(key).At(script.CleanUp))[0]; res.Err != nil || res.ID == id {
+		return false, res.Err
 	}
 	against := 0
 	_, err := g.inspect(ctx, key, func(states []*reply) bool {

@@ -29,36 +29,39 @@ type election struct {
 type ballot struct {
 	token    uint64 // 0 without a vote
 	raisedTo uint64
+	asked    bool
 	retried  bool
-	declined bool // the attempt has no vote here, and cannot get one later
+	open     bool // the attempt has a vote here, or may get one
 }
 
 func (g *Group) startElection(ctx context.Context, vote script.Vote) *election {
-	e := &election{round: g.newRound(), vote: vote, ballots: make([]ballot, len(g.servers))}
+	e := &election{round: g.newRound(ctx), vote: vote, ballots: make([]ballot, len(g.servers))}
 	for _, s := range g.responsive() {
-		e.request(ctx, s)
+		e.request(s)
 	}
 	return e
 }
 
-func (e *election) request(ctx context.Context, s *server) {
+func (e *election) request(s *server) {
 	vote := e.vote
+	b := &e.ballots[s.index]
+	b.asked, b.open = true, true
 	if now, known := e.group.timeAt(s); known {
 		vote.ServeBy = now.Add(serveWithin)
 	}
-	e.send(ctx, e.group.Store.Vote(vote), &reply{from: s})
+	e.send(e.group.Store.Vote(vote), &reply{from: s})
 }
 
 // run counts replies until a majority has accepted one token, or no majority can.
 func (e *election) run(ctx context.Context) (token uint64, won bool) {
 	quorum := e.group.quorum
 	for r := range e.replies(ctx) {
-		e.count(ctx, r)
+		e.count(r)
 		if token, won := e.winner(); won {
 			return token, true
 		}
 		if e.votes >= quorum {
-			e.raise(ctx)
+			e.raise()
 		} else if len(e.refusals)+len(e.quarantines)+e.finished >= quorum && e.turnout() >= quorum {
 			break
 		}
@@ -68,22 +71,22 @@ func (e *election) run(ctx context.Context) (token uint64, won bool) {
 
 func (e *election) turnout() int { return e.votes + len(e.refusals) + e.finished }
 
-func (e *election) count(ctx context.Context, r *reply) {
+func (e *election) count(r *reply) {
 	g, b := e.group, &e.ballots[r.from.index]
 	if r.raised {
 		b.token = max(b.token, r.Token)
 		return
 	}
-	b.declined = r.Status != script.OK && !r.Stray
+	b.open = r.Status == script.OK || r.Stray
 	switch r.Status {
 	case script.OK:
 		b.token = r.Token
 		e.votes++
 	case script.Late: // the server hung, or its clock was set forward
 		if !b.retried {
-			b.retried, b.declined = true, false
+			b.retried = true
 			e.awaited++
-			e.request(ctx, r.from)
+			e.request(r.from)
 		}
 	case script.Finished:
 		e.finished++
@@ -94,6 +97,11 @@ func (e *election) count(ctx context.Context, r *reply) {
 		g.post(r.from, g.Store.Mark(g.Durable))
 	default:
 		e.refusals = append(e.refusals, r)
+	}
+	for _, s := range g.servers {
+		if len(e.quarantines) > 0 && !e.ballots[s.index].asked {
+			e.request(s) // it seemed to hang, but the others may not be enough
+		}
 	}
 }
 
@@ -109,7 +117,7 @@ func (e *election) winner() (token uint64, ok bool) {
 }
 
 // raise writes the greatest token back to the servers that voted with a smaller one.
-func (e *election) raise(ctx context.Context) {
+func (e *election) raise() {
 	if e.target == 0 {
 		e.awaited, e.timer = e.group.quorum, nil // this takes another round trip
 	}
@@ -119,9 +127,19 @@ func (e *election) raise(ctx context.Context) {
 	for i, b := range e.ballots {
 		if b.token != 0 && max(b.token, b.raisedTo) < e.target {
 			e.ballots[i].raisedTo = e.target
-			e.send(ctx, e.group.Store.Raise(e.vote, e.target), &reply{from: e.group.servers[i], raised: true})
+			e.send(e.group.Store.Raise(e.vote, e.target), &reply{from: e.group.servers[i], raised: true})
 		}
 	}
+}
+
+// unsettled returns the servers on which the attempt may have left a vote.
+func (e *election) unsettled() []*server {
+	for _, r := range e.failed {
+		if b := &e.ballots[r.from.index]; !r.raised && !b.retried {
+			b.open = r.Stray
+		}
+	}
+	return slices.DeleteFunc(slices.Clone(e.group.servers), func(s *server) bool { return !e.ballots[s.index].open })
 }
 
 // allRefusals includes the refusals that have arrived since the election was won.

@@ -53,7 +53,7 @@ func (c *Claim) repair(vote script.Vote, token uint64, start time.Time, missing 
 
 // post makes a call whose outcome does not matter.
 func (g *Group) post(s *server, call script.Call) {
-	s.Submit(g.gate.Context(), call, time.Now().Add(sendWithin), func(transport.Result, error) {})
+	s.Submit(g.gate.Context(), call, func(transport.Result) {})
 }
 
 // Release gives up the votes.
@@ -72,10 +72,10 @@ func (g *Group) Withdraw(ctx context.Context, lease locker.Lease) error {
 
 func (g *Group) release(ctx context.Context, lease locker.Lease, kind script.ReleaseKind) error {
 	g.unwatch(lease.ID)
-	rd := g.undo(g.servers, g.Store.Release(lease.Key, lease.ID, kind))
+	rd := g.undo(ctx, g.servers, g.Store.Release(lease.Key, lease.ID, kind))
 	freed, lost := 0, 0
 	for r := range rd.replies(ctx) {
-		if r.Status == script.OK {
+		if r.Status == script.OK || r.Status == script.Full { // serveWithin bounds a late vote request
 			freed++
 		} else {
 			lost++

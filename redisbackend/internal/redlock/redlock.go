@@ -73,9 +73,8 @@ func New(gate *backend.Gate, configs []transport.Config, opts Options) (*Group, 
 	for i, cfg := range configs {
 		s := &server{index: i}
 		cfg.Ordered = true // a request that overtakes a release finds the vote taken
-		s.Node = transport.Dial(cfg.OnConnect(func(ctx context.Context, conn *redis.Conn) error {
-			return g.mark(ctx, s, conn)
-		}))
+		cfg.Check = func(ctx context.Context, conn *redis.Client) error { return g.mark(ctx, s, conn) }
+		s.Node = transport.Dial(cfg)
 		s.hub = notify.NewHub(gate, s, g.Store.Channel(), func(ctx context.Context, key, id string) (bool, error) {
 			return g.isLost(ctx, s, key, id)
 		})
@@ -105,28 +104,8 @@ func checkServers(configs []transport.Config) error {
 	return nil
 }
 
-// Connect opens two connections to each reachable server. Releases and repairs often overlap the
-// next call, and the three round trips that a new connection takes would count against its lease.
-func (g *Group) Connect(ctx context.Context) {
-	connect := func(ctx context.Context, pool redis.UniversalClient) (string, error) {
-		if client, ok := pool.(*redis.Client); ok && client.Options().PoolSize > 1 {
-			busy := client.Conn()
-			defer busy.Close()
-			if err := busy.Ping(ctx).Err(); err != nil {
-				return "", err
-			}
-		}
-		return pool.Ping(ctx).Result()
-	}
-	nodes, _ := g.Primaries(ctx)
-	transport.Survey[string]{
-		Need: g.quorum,
-		Ask:  func(ctx context.Context, n *transport.Node) (string, error) { return transport.Query(ctx, n, connect) },
-	}.Run(ctx, nodes)
-}
-
 // mark runs first on every connection. It starts the quarantine of a server that has restarted.
-func (g *Group) mark(ctx context.Context, s *server, conn *redis.Conn) error {
+func (g *Group) mark(ctx context.Context, s *server, conn *redis.Client) error {
 	reply, err := transport.Eval(ctx, conn, g.Store.Mark(g.Durable))
 	if err != nil {
 		return err

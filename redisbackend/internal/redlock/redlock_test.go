@@ -27,7 +27,7 @@ func TestProposalCountsSuspend(t *testing.T) {
 
 func TestDecidedRoundEndsSoon(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		rd := (&Group{servers: make([]*server, 3)}).newRound()
+		rd := (&Group{servers: make([]*server, 3)}).newRound(t.Context())
 		rd.pending = 2
 		time.AfterFunc(time.Millisecond, func() { rd.inbox <- &reply{} })
 		for range rd.replies(t.Context()) {

@@ -3,7 +3,6 @@ package redlock
 import (
 	"cmp"
 	"context"
-	"errors"
 	"fmt"
 	"iter"
 	"slices"
@@ -19,38 +18,40 @@ const (
 	undecidedWait = 500 * time.Millisecond
 	// decidedWait is how long they get when their replies are merely useful.
 	decidedWait = 50 * time.Millisecond
-	// sendWithin is how long a call stays queued for a server that hangs.
-	sendWithin = 5 * time.Second
-	// serveWithin is how long a vote request may take to reach a server. It is less than sendWithin,
-	// so that the call that undoes a vote is still sent when a server resumes and grants it.
-	serveWithin = sendWithin - time.Second
-	undoDelay   = 200 * time.Millisecond
+	// serveWithin is how long a vote request may take to reach a server. It is less than a call stays
+	// queued, so that the call that undoes a vote is still sent when a server resumes and grants it.
+	serveWithin = transport.Timeout - time.Second
 )
 
-// reply is one server's outcome of a call.
+// reply is one server's result of a call.
 type reply struct {
 	transport.Result
 	from   *server
-	err    error
 	raised bool // the call was Store.Raise
 }
 
 // round sends calls to several servers and collects their replies.
 type round struct {
 	group   *Group
-	began   time.Time // before anything was sent
+	began   time.Time       // before anything was sent
+	sending context.Context // calls that are still queued are dropped when it ends
+	abandon func()          // ends sending
 	inbox   chan *reply
 	pending int
 	awaited int           // replies until the timer starts
 	wait    time.Duration // for the remaining replies
 	timer   *time.Timer
-	errs    []error
+	failed  []*reply
 }
 
-func (g *Group) newRound() *round {
+// newRound returns a round whose calls go out even if other servers decide it first, but not if the
+// caller gives up while it waits for replies.
+func (g *Group) newRound(ctx context.Context) *round {
 	// The inbox has room for two votes from each server, and a raise for each greater token.
 	inbox := make(chan *reply, len(g.servers)*(2+g.quorum))
-	return &round{group: g, began: time.Now(), inbox: inbox, awaited: g.quorum, wait: undecidedWait}
+	rd := &round{group: g, began: time.Now(), inbox: inbox, awaited: g.quorum, wait: undecidedWait}
+	rd.sending, rd.abandon = context.WithCancel(context.WithoutCancel(ctx))
+	return rd
 }
 
 // responsive leaves out servers that hang, if the others are a majority. Calls would pile up there.
@@ -62,48 +63,33 @@ func (g *Group) responsive() []*server {
 }
 
 func (g *Group) broadcast(ctx context.Context, call script.Call) *round {
-	rd := g.newRound()
+	rd := g.newRound(ctx)
 	for _, s := range g.responsive() {
-		rd.send(ctx, call, &reply{from: s})
+		rd.send(call, &reply{from: s})
 	}
 	return rd
 }
 
-// send makes a call on r.from and delivers r with its outcome. The call goes out even if the other
-// servers decide the round first.
-func (rd *round) send(ctx context.Context, call script.Call, r *reply) {
-	deadline := time.Now().Add(sendWithin)
-	if d, ok := ctx.Deadline(); ok && d.Before(deadline) {
-		deadline = d
+// undo sends a call that gives up votes. It goes out even if the caller gives up or a server hangs.
+func (g *Group) undo(ctx context.Context, servers []*server, call script.Call) *round {
+	rd := g.newRound(ctx)
+	rd.abandon = func() {}
+	for _, s := range servers {
+		rd.send(call, &reply{from: s})
 	}
+	return rd
+}
+
+// send makes a call on r.from and delivers r with its result.
+func (rd *round) send(call script.Call, r *reply) {
 	rd.pending++
-	r.from.Submit(context.WithoutCancel(ctx), call, deadline, func(res transport.Result, err error) {
-		if err == nil {
+	r.from.Submit(rd.sending, call, func(res transport.Result) {
+		if res.Err == nil {
 			rd.group.observe(r.from, res.Now)
 		}
-		r.Result, r.err = res, err
+		r.Result = res
 		rd.inbox <- r
 	})
-}
-
-// undo sends a call that gives up votes. After a timeout it retries in the background, because the
-// vote request may still arrive on another connection.
-func (g *Group) undo(servers []*server, call script.Call) *round {
-	rd, deadline := g.newRound(), time.Now().Add(sendWithin)
-	rd.pending = len(servers)
-	for _, s := range servers {
-		var retry func(transport.Result, error)
-		retry = func(_ transport.Result, err error) {
-			if errors.Is(err, transport.ErrTimeout) && time.Until(deadline) > undoDelay {
-				time.AfterFunc(undoDelay, func() { s.Submit(g.gate.Context(), call, deadline, retry) })
-			}
-		}
-		s.Submit(g.gate.Context(), call, deadline, func(res transport.Result, err error) {
-			rd.inbox <- &reply{Result: res, from: s, err: err}
-			retry(res, err)
-		})
-	}
-	return rd
 }
 
 // replies yields the successful replies until all have arrived, the slow servers have had their
@@ -113,8 +99,8 @@ func (rd *round) replies(ctx context.Context) iter.Seq[*reply] {
 		for r := rd.next(ctx); r != nil; r = rd.next(ctx) {
 			rd.pending--
 			rd.awaited--
-			if r.err != nil {
-				rd.errs = append(rd.errs, r.from.Blame(r.err))
+			if r.Err != nil {
+				rd.failed = append(rd.failed, r)
 			} else if !yield(r) {
 				return
 			}
@@ -141,6 +127,7 @@ func (rd *round) next(ctx context.Context) *reply {
 		return r
 	case <-late:
 	case <-ctx.Done():
+		rd.abandon()
 	}
 	return nil
 }
@@ -153,6 +140,10 @@ func (rd *round) noQuorum(ctx context.Context, replied int) error {
 	if transport.Ended(ctx) != nil {
 		return transport.Abandoned(ctx, rd.began)
 	}
+	var errs []error
+	for _, r := range rd.failed {
+		errs = append(errs, r.from.Blame(r.Err))
+	}
 	return fmt.Errorf("no quorum: %d of %d servers took part, and %d are needed to agree: %w",
-		replied, len(rd.group.servers), rd.group.quorum, cmp.Or(transport.Join(rd.errs), transport.ErrTimeout))
+		replied, len(rd.group.servers), rd.group.quorum, cmp.Or(transport.Join(errs), transport.ErrTimeout))
 }

@@ -27,6 +27,30 @@ func (r Report) NeedsPinning() bool {
 	return slices.ContainsFunc(r.servers, func(s Server) bool { return NeedsPinning(s.info) })
 }
 
+// MayHavePinned reports whether a server may have pinned locks, from this or an earlier policy:
+// whether it has keys without an expiry, other than Redlock's marker.
+func MayHavePinned(info transport.Info, redlock bool) bool {
+	_, databases, known := strings.Cut(string(info), "# Keyspace")
+	permanent := 0
+	for line := range strings.Lines(databases) {
+		var db, keys, expiring int
+		if _, err := fmt.Sscanf(line, "db%d:keys=%d,expires=%d", &db, &keys, &expiring); err == nil {
+			permanent += keys - expiring
+		}
+	}
+	return !known || permanent > 1 || permanent == 1 && !redlock
+}
+
+// MayHavePinned reports whether any server may have pinned locks.
+func (r Report) MayHavePinned() bool {
+	return slices.ContainsFunc(r.servers, func(s Server) bool { return MayHavePinned(s.info, r.examiner.Redlock) })
+}
+
+// Unsharded reports whether each server is known to have all keys itself.
+func (r Report) Unsharded() bool {
+	return !slices.ContainsFunc(r.servers, func(s Server) bool { return !s.unsharded })
+}
+
 // Publishes reports whether scripts can publish events on all servers.
 func (r Report) Publishes() bool {
 	return !slices.ContainsFunc(r.servers, func(s Server) bool { return s.refused["PUBLISH"] })

@@ -9,6 +9,7 @@ import (
 	"fmt"
 	"net"
 	"slices"
+	"strconv"
 	"strings"
 
 	"github.com/redis/go-redis/v9"
@@ -25,6 +26,8 @@ type Server struct {
 	refused map[string]bool // optional commands
 	noKeys  bool            // the user may not access all keys under the prefix
 	fsync   string          // the setting appendfsync, if known
+
+	unsharded bool // see identify
 }
 
 // Examiner holds the settings that servers are checked against.
@@ -58,9 +61,9 @@ func (e Examiner) Examine(ctx context.Context, nodes []*transport.Node) (Report,
 }
 
 func (e Examiner) examine(ctx context.Context, n *transport.Node) (Server, error) {
-	return transport.Query(ctx, n, func(ctx context.Context, client redis.UniversalClient) (Server, error) {
+	s, err := transport.Query(ctx, n, func(ctx context.Context, client redis.UniversalClient) (Server, error) {
 		source, sha := script.Probe()
-		keys := []string{e.Store.ProbeKey()}
+		keys := []string{e.Store.ProbeKey("")}
 		pipe := client.Pipeline()
 		ping, info := pipe.Ping(ctx), pipe.Info(ctx)
 		required := []*redis.Cmd{
@@ -70,16 +73,34 @@ func (e Examiner) examine(ctx context.Context, n *transport.Node) (Server, error
 		if e.Replicas > 0 {
 			required = append(required, pipe.Do(ctx, "wait", 0, 1))
 		}
+		identities := e.identify(ctx, pipe)
 		if _, err := pipe.Exec(ctx); ping.Err() != nil || err != nil && !transport.IsReply(err) {
 			return Server{}, err
 		}
 		s := Server{addr: n.Addr, info: transport.Info(info.Val()), refused: make(map[string]bool)}
+		s.unsharded = !slices.ContainsFunc(identities, func(id *redis.Cmd) bool { return id.Val() != s.info.Field("run_id") })
 		err := cmp.Or(e.checkRole(s.info), s.checkCommands(required))
 		if err == nil && e.Thorough {
-			s.tryOptional(ctx, client, e.Store.Channel())
+			s.fsync = client.ConfigGet(ctx, "appendfsync").Val()["appendfsync"]
+			s.refused["SCAN"] = transport.IsReply(client.Scan(ctx, 0, "", 1).Err())
 		}
 		return s, err
 	})
+	if err == nil && e.Thorough {
+		s.refused["SUBSCRIBE"] = transport.IsReply(trySubscribe(ctx, n, e.Store.Channel()))
+	}
+	return s, err
+}
+
+// identify queues scripts that return the run ID of the server that runs them. Each has keys of two
+// locks. A cluster refuses that. A sharding proxy may instead route a script by its first key, and
+// would run the other lock's step on the wrong server; it then returns several IDs.
+func (e Examiner) identify(ctx context.Context, pipe redis.Pipeliner) (ids []*redis.Cmd) {
+	source, _ := script.Identify()
+	for i := range 16 {
+		ids = append(ids, pipe.Eval(ctx, source, []string{e.Store.ProbeKey(strconv.Itoa(i)), e.Store.ProbeKey("")}))
+	}
+	return ids
 }
 
 func (e Examiner) checkRole(info transport.Info) error {
@@ -130,11 +151,13 @@ func (s *Server) checkCommands(cmds []*redis.Cmd) error {
 	return nil
 }
 
-func (s *Server) tryOptional(ctx context.Context, client redis.UniversalClient, channel string) {
-	s.fsync = client.ConfigGet(ctx, "appendfsync").Val()["appendfsync"]
-	s.refused["SCAN"] = transport.IsReply(client.Scan(ctx, 0, "", 1).Err())
-	sub := client.Subscribe(ctx, channel)
+func trySubscribe(ctx context.Context, n *transport.Node, channel string) error {
+	sub, err := n.Subscribe(ctx, channel)
+	if err != nil {
+		return err
+	}
 	defer sub.Close()
-	_, err := sub.ReceiveTimeout(ctx, transport.DefaultTimeout)
-	s.refused["SUBSCRIBE"] = transport.IsReply(err)
+	defer context.AfterFunc(ctx, sub.Close)()
+	_, err = sub.ReceiveTimeout(ctx, transport.Timeout)
+	return err
 }

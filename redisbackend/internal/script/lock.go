@@ -2,19 +2,25 @@ package script
 
 import (
 	"strconv"
+	"strings"
 	"time"
 
 	"github.com/locker/locker"
 )
 
 var (
-	acquireScript = assemble("state", "queue", "grant", "acquire")
-	extendScript  = assemble("state", "extend")
-	releaseScript = assemble("state", "queue", "release")
-	breakScript   = assemble("state", "queue", "break")
-	inspectScript = assemble("state", "queue", "inspect")
-	forgetScript  = assemble("state", "queue", "forget")
-	reclaimScript = assemble("state", "reclaim")
+	acquireScript = assemble("calls", "state", "queue", "grant", "acquire")
+	extendScript  = assemble("calls", "state", "extend")
+	releaseScript = assemble("calls", "state", "queue", "release")
+	breakScript   = assemble("calls", "state", "queue", "readers", "break")
+	inspectScript = assemble("calls", "state", "queue", "readers", "inspect")
+	forgetScript  = assemble("calls", "state", "queue", "forget")
+	reclaimScript = assemble("calls", "state", "reclaim")
+
+	acquireSharedScript  = assemble("calls", "state", "queue", "grant", "readers", "acquire_shared")
+	extendSharedScript   = assemble("calls", "state", "queue", "readers", "extend_shared")
+	releaseSharedScript  = assemble("calls", "state", "queue", "readers", "release")
+	reclaimReadersScript = assemble("calls", "state", "queue", "readers", "reclaim_readers")
 )
 
 // Mode says how a request uses the queue.
@@ -31,6 +37,9 @@ const (
 // It replies OK with the token, Held or Queued with the holder, or Finished.
 func (s *Store) Acquire(req locker.Request, mode Mode) Call {
 	c := s.call(acquireScript, req.Key, req.ID, micros(req.TTL), req.Holder, string(mode))
+	if req.Shared {
+		c = c.withReaders(acquireSharedScript)
+	}
 	c.Durable = true
 	return c
 }
@@ -44,7 +53,14 @@ func Lease(req locker.Request, token uint64, start time.Time) locker.Lease {
 // Extend renews a lease. It replies OK or Lost.
 func (s *Store) Extend(lease locker.Lease) Call {
 	c := s.call(extendScript, lease.Key, lease.ID, micros(lease.TTL)).StateOnly()
-	c.Durable, c.Urgent = true, true
+	c.Durable, c.Priority = true, Renewal
+	return c
+}
+
+// ExtendShared is like Extend for a reader.
+func (s *Store) ExtendShared(lease locker.Lease) Call {
+	c := s.call(nil, lease.Key, lease.ID, micros(lease.TTL)).withReaders(extendSharedScript)
+	c.Durable, c.Priority = true, Renewal
 	return c
 }
 
@@ -56,28 +72,57 @@ const (
 	ReleasePlain  ReleaseKind = "plain"
 	ReleaseQueued ReleaseKind = "queued"   // the request may be in the queue
 	ReleaseLate   ReleaseKind = "late"     // a copy of the request may be in flight
-	Withdraw      ReleaseKind = "withdraw" // the request may never have been granted; always OK
+	Withdraw      ReleaseKind = "withdraw" // the request may never have been granted; OK or Full
 )
 
 // Release frees the lock if the request holds it, and wakes the first waiter.
 // It replies OK or Lost, and the same again if it is repeated.
 func (s *Store) Release(name, id string, kind ReleaseKind) Call {
 	c := s.call(releaseScript, name, id, string(kind))
-	c.Urgent = true
+	if c.Priority = Release; kind == Withdraw {
+		c.Priority = CleanUp
+	}
 	return c
 }
 
-// Break revokes the grant that has the given ID or token, and notifies its holder.
-// It replies OK or Lost.
+// ReleaseShared is like Release for a request that may be a reader.
+func (s *Store) ReleaseShared(name, id string, kind ReleaseKind) Call {
+	return s.Release(name, id, kind).withReaders(releaseSharedScript)
+}
+
+// Break revokes the grant that has the given ID or token, and notifies its holder. A reader is
+// found only by its token. It replies OK or Lost.
 func (s *Store) Break(name, id string, token uint64) Call {
-	return s.call(breakScript, name, id, strconv.FormatUint(token, 10))
+	return s.call(nil, name, id, strconv.FormatUint(token, 10)).withReaders(breakScript)
 }
 
 // Inspect counts the waiters. It replies Held with the holder, or OK.
-func (s *Store) Inspect(name string) Call { return s.call(inspectScript, name, "") }
+func (s *Store) Inspect(name string) Call { return s.InspectFor(name, "") }
+
+// InspectFor is like Inspect, but reports the reader with the given ID if that is a holder.
+func (s *Store) InspectFor(name, id string) Call {
+	return s.call(nil, name, id).withReaders(inspectScript)
+}
 
 // Forget shortens the retention of an unused lock to TombstoneTTL. It replies OK or Held.
 func (s *Store) Forget(name string) Call { return s.call(forgetScript, name, "") }
 
 // Reclaim sets an expiry on a pinned lock whose lease has ended. It replies OK or Skipped.
-func (s *Store) Reclaim(name string) Call { return s.call(reclaimScript, name, "").StateOnly() }
+func (s *Store) Reclaim(name string) Call {
+	return s.call(reclaimScript, name, "").StateOnly().At(CleanUp)
+}
+
+// ReclaimReaders deletes a lock's set of readers unless they hold it. It replies OK or Skipped.
+func (s *Store) ReclaimReaders(name string) Call {
+	return s.call(nil, name, "").withReaders(reclaimReadersScript).At(CleanUp)
+}
+
+// IsAbandoned reports whether a stored state is that of a pinned lock whose lease has ended.
+func IsAbandoned(state string, now Time) bool {
+	fields := strings.SplitN(state, " ", 5) // token, ends, since, covers and the rest
+	if len(fields) < 5 || fields[3] != "0000000001" {
+		return false
+	}
+	ends, err := strconv.ParseInt(fields[1], 10, 64)
+	return err == nil && Time(ends) <= now
+}

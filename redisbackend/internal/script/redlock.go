@@ -10,12 +10,12 @@ import (
 
 // Votes are released, broken and inspected with the scripts for ordinary locks.
 var (
-	markScript       = assemble("state", "redlock_mark")
-	voteScript       = assemble("state", "queue", "grant", "redlock", "redlock_vote")
-	raiseScript      = assemble("state", "redlock_raise")
-	extendVoteScript = assemble("state", "redlock", "redlock_extend")
-	repairScript     = assemble("state", "queue", "grant", "redlock", "redlock_repair")
-	yieldScript      = assemble("state", "queue", "grant", "redlock", "redlock_yield")
+	markScript       = assemble("calls", "state", "redlock_mark")
+	voteScript       = assemble("calls", "state", "queue", "grant", "redlock", "redlock_vote")
+	raiseScript      = assemble("calls", "state", "redlock_raise")
+	extendVoteScript = assemble("calls", "state", "redlock", "redlock_extend")
+	repairScript     = assemble("calls", "state", "queue", "grant", "redlock", "redlock_repair")
+	yieldScript      = assemble("calls", "state", "queue", "grant", "redlock", "redlock_yield")
 )
 
 // Vote describes one attempt of a Redlock request.
@@ -66,7 +66,8 @@ func (s *Store) Raise(v Vote, token uint64) Call {
 
 // ExtendVote renews a vote. It replies OK or Lost.
 func (s *Store) ExtendVote(v Vote) Call {
-	return s.call(extendVoteScript, v.Key, v.ID, micros(v.TTL), v.label(), v.Attempt.String()).StateOnly()
+	return s.call(extendVoteScript, v.Key, v.ID, micros(v.TTL), v.label(), v.Attempt.String()).
+		StateOnly().At(Renewal)
 }
 
 // Repair gives a free vote to a request that holds a majority until ends. It replies OK if it did.

@@ -18,6 +18,8 @@ const (
 	Lost        Status = "lost"        // the request does not hold the lock
 	Finished    Status = "finished"    // the request was released or withdrawn, or has expired
 	Skipped     Status = "skipped"     // there was nothing to do
+	Full        Status = "full"        // there was nothing to withdraw, and no memory for a tombstone
+	Stale       Status = "stale"       // the record has another fence or a later write
 	Undeclared  Status = "undeclared"  // the script needs the tombstone of Reply.ID; see Call.Declare
 	Late        Status = "late"        // the call arrived after Vote.ServeBy
 	Quarantined Status = "quarantined" // the server does not vote for Reply.Remaining
@@ -40,21 +42,29 @@ type Reply struct {
 	Remaining time.Duration // of the holder's lease
 	Position  int           // of the request in the queue, from 1
 	Waiters   int
+	Readers   int
 	ID, Label string // of the holder
 }
 
-// ParseReply decodes the value that the Lua function reply returns.
-func ParseReply(value any) (Reply, error) {
-	fields, _ := value.([]any)
-	r := Reply{
-		Status:    Status(Field[string](fields, 0)),
-		Now:       Time(Field[int64](fields, 1)),
-		Token:     uint64(Field[int64](fields, 2)),
-		Remaining: time.Duration(Field[int64](fields, 3)) * time.Microsecond,
-		Position:  int(Field[int64](fields, 4)),
-		Waiters:   int(Field[int64](fields, 5)),
-		ID:        Field[string](fields, 6),
-		Label:     Field[string](fields, 7),
+// ParseReply decodes the reply to call i from the value that the Lua function serve returns.
+func ParseReply(value any, i int) (Reply, error) {
+	replies, _ := value.([]any)
+	r := Reply{Now: Time(Field[int64](replies, 0))}
+	if i+1 < len(replies) {
+		switch reply := replies[i+1].(type) {
+		case error:
+			return Reply{}, reply
+		case int64:
+			r.Status, r.Token = OK, uint64(reply)
+		case string:
+			r.Status = Status(reply)
+		case []any:
+			r.Status, r.Token = Status(Field[string](reply, 0)), uint64(Field[int64](reply, 1))
+			r.Remaining = time.Duration(Field[int64](reply, 2)) * time.Microsecond
+			r.Position, r.Waiters = int(Field[int64](reply, 3)), int(Field[int64](reply, 4))
+			r.ID, r.Label = Field[string](reply, 5), Field[string](reply, 6)
+			r.Readers = int(Field[int64](reply, 7))
+		}
 	}
 	if r.Status == "" || r.Now == 0 {
 		return Reply{}, fmt.Errorf("unexpected script reply %#v", value)
@@ -63,7 +73,7 @@ func ParseReply(value any) (Reply, error) {
 }
 
 // Field returns element i of an array reply, or the zero value if it is missing or of another type.
-func Field[T string | int64 | []any](fields []any, i int) (value T) {
+func Field[T string | int64](fields []any, i int) (value T) {
 	if i < len(fields) {
 		value, _ = fields[i].(T)
 	}

@@ -1,7 +1,7 @@
 // Package script defines the stored format and the Lua scripts that change it. It builds calls
 // and decodes replies, and does no I/O.
 //
-// Each step on a lock is one script, so it is atomic. Every script is safe to repeat.
+// Each step on a lock runs inside one script, so it is atomic. Every step is safe to repeat.
 package script
 
 import (
@@ -9,14 +9,13 @@ import (
 	"embed"
 	"encoding/hex"
 	"fmt"
-	"slices"
 	"sync"
 	"time"
 )
 
 // These durations are part of the protocol between the processes that share a lock.
 const (
-	// TombstoneTTL is how long a finished request is remembered. It covers go-redis's retries.
+	// TombstoneTTL is how long a finished request is remembered. It covers a release's retries.
 	TombstoneTTL = 15 * time.Second
 	// lateTombstoneTTL applies if a copy of the request may be in flight. TCP retransmits for
 	// about 100 seconds, even after the connection is closed.
@@ -53,33 +52,7 @@ func assemble(names ...string) Script {
 
 // Scripts that are not about one lock. Their files describe their arguments and replies.
 var (
-	Probe = assemble("probe")
-	Guard = assemble("guard")
+	Probe    = assemble("probe")
+	Identify = assemble("identify")
+	Guard    = assemble("guard")
 )
-
-// A Call is a script with its keys and arguments.
-type Call struct {
-	Script  Script
-	Keys    []string
-	Args    []string
-	Durable bool // the result counts only when the required replicas have confirmed it
-	Urgent  bool // the call must not wait for the application's connections
-	Asking  bool // send ASKING first, to follow a cluster's ASK redirect
-}
-
-// predecessorKey is the index in Call.Keys of the previous holder's tombstone.
-const predecessorKey = 4
-
-// Declare returns the call to make after the reply [Undeclared].
-func (c Call) Declare(id string) Call {
-	c.Keys = slices.Clone(c.Keys)
-	c.Keys[predecessorKey] = tombstoneKey(c.Keys[0], id)
-	return c
-}
-
-// StateOnly returns the call with only the lock's state declared. While a cluster migrates a slot,
-// it refuses calls with several keys unless all of them exist.
-func (c Call) StateOnly() Call {
-	c.Keys = c.Keys[:1]
-	return c
-}

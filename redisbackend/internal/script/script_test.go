@@ -134,3 +134,23 @@ func TestLateYieldOfAnExtendedVote(t *testing.T) {
 	f.expect(script.Skipped, f.Yield(first))
 	f.expect(script.OK, f.Yield(second))
 }
+
+// A waiter that polls is not dropped together with a dead one ahead of it.
+func TestLiveWaiterKeepsItsPlace(t *testing.T) {
+	f := newFixture(t)
+	f.expect(script.OK, f.Acquire(vote("holder").Request, script.Once))
+	for _, id := range []string{"dead", "second", "third"} {
+		f.expect(script.Queued, f.Acquire(vote(id).Request, script.Wait))
+	}
+	f.expect(script.OK, f.Release("k", "holder", script.ReleasePlain))
+
+	// The release was a second ago, and the dead waiter has let the grace after its wake-up pass.
+	queue := f.client.ZRange(t.Context(), "{k}:order", 0, -1).Val()
+	f.client.SetRange(t.Context(), "{k}", 34, fmt.Sprintf("%016d", in(-time.Second)))
+	f.client.ZAdd(t.Context(), "{k}:seen",
+		redis.Z{Member: queue[0], Score: float64(in(-2 * time.Second))},
+		redis.Z{Member: "", Score: float64(in(-2 * script.Grace))},
+		redis.Z{Member: queue[1], Score: float64(in(0))})
+	f.expect(script.Held, f.Acquire(vote("third").Request, script.Poll))
+	f.expect(script.OK, f.Acquire(vote("second").Request, script.Poll))
+}

@@ -16,6 +16,7 @@ type Store struct {
 	channel   string
 	retention string
 	pinned    atomic.Bool
+	grouped   atomic.Bool
 }
 
 // NewStore returns a Store with a channel of its own.
@@ -40,37 +41,46 @@ func (s *Store) Pin() { s.pinned.Store(true) }
 // Pinned reports whether Pin was called.
 func (s *Store) Pinned() bool { return s.pinned.Load() }
 
+// SetGrouped sets whether calls for different locks may share a script. That needs one server
+// that has all keys.
+func (s *Store) SetGrouped(grouped bool) { s.grouped.Store(grouped) }
+
 var (
 	escapeName    = strings.NewReplacer("%", "%25", "{", "%7B", "}", "%7D")
 	unescapeName  = strings.NewReplacer("%25", "%", "%7B", "{", "%7D", "}")
 	escapePattern = strings.NewReplacer(`\`, `\\`, "*", `\*`, "?", `\?`, "[", `\[`, "]", `\]`)
 )
 
-// stateKey puts the lock's name in a hash tag, which keeps its keys in one cluster slot.
-func (s *Store) stateKey(name string) string { return s.prefix + "{" + escapeName.Replace(name) + "}" }
+// StateKey returns the key of a lock's state. The name is its hash tag, which keeps the lock's keys
+// in one cluster slot.
+func (s *Store) StateKey(name string) string { return s.prefix + "{" + escapeName.Replace(name) + "}" }
 
-func tombstoneKey(state, id string) string { return state + ":gone:" + id }
+const tombstoneInfix = ":gone:"
 
-// ProbeKey returns a key for [Probe]. No lock's name is escaped to it.
-func (s *Store) ProbeKey() string { return s.prefix + "{%probe}" }
+// ReadersSuffix turns the key of a lock's state into the key of its set of readers.
+const ReadersSuffix = ":readers"
 
-// Pattern returns a SCAN pattern that matches the state keys.
-func (s *Store) Pattern() string { return escapePattern.Replace(s.prefix) + "{*}" }
+// ProbeKey returns a key for [Probe] or [Identify]. No lock's name is escaped to it.
+func (s *Store) ProbeKey(suffix string) string { return s.prefix + "{%probe" + suffix + "}" }
+
+// Pattern returns a SCAN pattern that matches the state keys and, by their last letter, the sets
+// of readers.
+func (s *Store) Pattern() string { return escapePattern.Replace(s.prefix) + "{*[}s]" }
 
 // Name returns the name of the lock whose state is at key.
 func (s *Store) Name(key string) (name string, ok bool) {
 	name = unescapeName.Replace(strings.TrimSuffix(strings.TrimPrefix(key, s.prefix+"{"), "}"))
-	return name, s.stateKey(name) == key
+	return name, s.StateKey(name) == key
 }
 
-// call builds a call that declares all keys of a lock, as state.lua lists them.
+// call builds a call that declares the keys of a lock, as calls.lua lists them.
 func (s *Store) call(script Script, name, id string, args ...string) Call {
-	state := s.stateKey(name)
-	return Call{
-		Script: script,
-		Keys:   []string{state, state + ":order", state + ":seen", tombstoneKey(state, id), tombstoneKey(state, "")},
-		Args:   append([]string{id, s.channel, s.retention, strconv.FormatBool(s.Pinned())}, args...),
-	}
+	state := s.StateKey(name)
+	rest := state + ":order" + state + ":seen" + state + tombstoneInfix + id // one allocation
+	seen := len(state) + len(":order")
+	tombstone := seen + len(state) + len(":seen")
+	all := append(make([]string, 0, 5+len(args)), state, rest[:seen], rest[seen:tombstone], rest[tombstone:], id)
+	return Call{Script: script, Keys: all[:4:4], Priority: Normal, store: s, args: append(all[4:], args...)}
 }
 
 // micros formats d in microseconds, rounded up.

@@ -17,14 +17,15 @@ func FromClient(ctx context.Context, client redis.UniversalClient, replicas int)
 	case nil:
 		return nil, errors.New("the client is nil")
 	case *redis.Client:
-		return newShared(client, transport.Config{Redis: *inner.Options(), Replicas: replicas}), nil
+		return newShared(client, inner, replicas), nil
 	case *redis.ClusterClient:
 		opts := inner.Options()
 		cfg := transport.Config{Redis: nodeOptions(opts), NewClient: opts.NewClient, Replicas: replicas}
 		return OpenCluster(ctx, cfg, opts.Addrs, opts.ClusterSlots)
-	case *redis.Ring:
-		return nil, errors.New("a *redis.Ring reassigns keys when a shard fails, which would grant " +
-			"locks twice: pass a *redis.Client or *redis.ClusterClient")
+	}
+	if mover := findMover(reflect.ValueOf(client), 0); mover != nil {
+		return nil, fmt.Errorf("a %v may move a key to another server, which would grant locks twice: "+
+			"pass a *redis.Client or *redis.ClusterClient", mover)
 	}
 	if replicas > 0 {
 		return nil, fmt.Errorf("the option Replicas needs a *redis.Client or *redis.ClusterClient, not a %T", client)
@@ -54,6 +55,35 @@ func unwrap(client redis.UniversalClient) redis.UniversalClient {
 	return client
 }
 
+// findMover looks in a client and in the clients among its fields for a type of go-redis that is not
+// known to keep each key on one primary, such as Ring and MultiDBClient. It returns nil if it finds
+// none.
+func findMover(client reflect.Value, depth int) reflect.Type {
+	if client.Kind() == reflect.Interface {
+		client = client.Elem()
+	}
+	value := reflect.Indirect(client)
+	if value.Kind() != reflect.Struct || depth > 8 {
+		return nil
+	}
+	t := value.Type()
+	switch {
+	case !reflect.PointerTo(t).Implements(reflect.TypeFor[redis.UniversalClient]()),
+		t == reflect.TypeFor[redis.Client](), t == reflect.TypeFor[redis.ClusterClient]():
+		return nil
+	case t.PkgPath() == reflect.TypeFor[redis.Client]().PkgPath() && t != reflect.TypeFor[redis.AutoPipeliner]():
+		return client.Type()
+	}
+	for field, inner := range value.Fields() {
+		if field.Type.Implements(reflect.TypeFor[redis.Cmdable]()) {
+			if mover := findMover(inner, depth+1); mover != nil {
+				return mover
+			}
+		}
+	}
+	return nil
+}
+
 // nodeOptions returns the settings for one node of a cluster.
 func nodeOptions(o *redis.ClusterOptions) redis.Options {
 	return redis.Options{
@@ -71,8 +101,6 @@ func nodeOptions(o *redis.ClusterOptions) redis.Options {
 		StreamingCredentialsProvider: o.StreamingCredentialsProvider,
 
 		PoolSize:        max(o.PoolSize, 2),
-		MaxIdleConns:    o.MaxIdleConns,
-		MaxActiveConns:  o.MaxActiveConns,
 		ConnMaxIdleTime: o.ConnMaxIdleTime,
 		ConnMaxLifetime: o.ConnMaxLifetime,
 		OTelRecorder:    o.OTelRecorder,

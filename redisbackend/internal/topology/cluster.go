@@ -10,16 +10,14 @@ import (
 
 	"github.com/redis/go-redis/v9"
 
-	"github.com/locker/locker"
 	"github.com/locker/locker/internal/backend"
 	"github.com/locker/locker/redisbackend/internal/script"
 	"github.com/locker/locker/redisbackend/internal/transport"
 )
 
-const (
-	maxRedirects           = 8 // before a call pauses and starts over
-	minBackoff, maxBackoff = 5 * time.Millisecond, 100 * time.Millisecond
-)
+const maxRedirects = 8
+
+var errRedirects = backend.Unavailable(errors.New("too many cluster redirects"))
 
 // SlotsFunc is the application's replacement for CLUSTER SLOTS.
 type SlotsFunc = func(context.Context) ([]redis.ClusterSlot, error)
@@ -56,7 +54,7 @@ func OpenCluster(ctx context.Context, cfg transport.Config, seeds []string, cust
 		gate: backend.NewGate(), refresh: make(refresher, 1), members: make(map[string]*member),
 	}
 	if custom == nil {
-		c.cfg = cfg.OnConnect(c.checkMember)
+		c.cfg.Check = c.checkMember
 	}
 	c.layout.Store(&layout{})
 	primaries, err := c.Primaries(ctx)
@@ -92,50 +90,60 @@ func (c *cluster) nodes(addrs []string) (nodes []*transport.Node) {
 	return nodes
 }
 
-// Do retries for a few seconds while the key's slot is migrating or failing over.
-func (c *cluster) Do(ctx context.Context, call script.Call) (transport.Result, error) {
-	giveUp := time.Now().Add(transport.DefaultTimeout)
-	if deadline, ok := ctx.Deadline(); ok && deadline.Before(giveUp) {
-		giveUp = deadline
-	}
-	stray := false
-	for backoff := minBackoff; ; backoff = min(2*backoff, maxBackoff) {
-		res, err := c.route(ctx, call)
-		stray = stray || res.Stray
-		res.Stray = stray
-		retry := errors.Is(err, locker.ErrUnavailable) && !errors.Is(err, transport.ErrReplicas)
-		if !retry || time.Until(giveUp) < 2*backoff || !transport.Sleep(ctx, transport.Jitter(backoff)) {
-			return res, err
-		}
-	}
+func (c *cluster) Owner(key string) string { return c.layout.Load().owner(Slot(key)) }
+
+// hop is a call on its way to the node that has its key.
+type hop struct {
+	index   int // of the call and its result
+	call    script.Call
+	node    *transport.Node
+	request *transport.Request
 }
 
-// route sends a call to its slot's owner and follows redirects.
-func (c *cluster) route(ctx context.Context, call script.Call) (transport.Result, error) {
-	addr, stray := c.layout.Load().owner(Slot(call.Keys[0])), false
-	for range maxRedirects {
-		res, err := c.refresh.do(ctx, c.node(addr), call)
-		stray = stray || res.Stray
-		switch {
-		case len(call.Keys) > 1 && transport.HasCode(err, "ASK ", "TRYAGAIN"):
-			// The state alone decides which node serves the lock, so ask the same node again.
-			// Redis 6.2 replies ASK if any key is missing, even while it has the state.
-			call = call.StateOnly()
-		case transport.HasCode(err, "ASK "):
-			addr, call.Asking = redirectTarget(err, addr), true
-		case transport.HasCode(err, "MOVED "):
-			addr, call.Asking = redirectTarget(err, addr), false
-			c.refresh.request()
-		default:
-			res.Stray = stray
-			return res, err
-		}
+func (c *cluster) Do(ctx context.Context, calls ...script.Call) []transport.Result {
+	results, hops := make([]transport.Result, len(calls)), make([]hop, len(calls))
+	for i, call := range calls {
+		hops[i] = hop{index: i, call: call, node: c.node(c.Owner(call.Keys[0]))}
 	}
-	return transport.Result{Stray: stray}, backend.Unavailable(errors.New("too many cluster redirects"))
+	for range maxRedirects {
+		for i, h := range hops {
+			hops[i].request = &h.node.Start(ctx, h.call)[0]
+		}
+		redirected := hops[:0]
+		for _, h := range hops {
+			res := h.request.Wait()
+			res.Stray = res.Stray || results[h.index].Stray
+			if c.redirect(&h, res.Err) {
+				redirected, res.Err = append(redirected, h), errRedirects
+			} else {
+				c.refresh.check(h.node, res)
+			}
+			results[h.index] = res
+		}
+		hops = redirected
+	}
+	return results
+}
+
+// redirect reports whether err is a redirect, and changes h to follow it.
+func (c *cluster) redirect(h *hop, err error) bool {
+	if len(h.call.Keys) > 1 && transport.HasCode(err, "ASK ", "TRYAGAIN") {
+		// The state alone decides which node serves the lock, so ask the same node again.
+		// Redis 6.2 replies ASK if any key is missing, even while it has the state.
+		h.call = h.call.StateOnly()
+	} else if addr, ok := redis.IsAskError(err); ok {
+		h.node, h.call.Asking = c.node(nodeAddr(addr, h.node.Addr)), true
+	} else if addr, ok := redis.IsMovedError(err); ok {
+		h.node, h.call.Asking = c.node(nodeAddr(addr, h.node.Addr)), false
+		c.refresh.request()
+	} else {
+		return false
+	}
+	return true
 }
 
 // Subscribe uses any primary, because a cluster forwards messages to all nodes.
-func (c *cluster) Subscribe(ctx context.Context, channel string) *redis.PubSub {
+func (c *cluster) Subscribe(ctx context.Context, channel string) (transport.Subscription, error) {
 	return c.node(c.layout.Load().owner(rand.N(slotCount))).Subscribe(ctx, channel)
 }
 

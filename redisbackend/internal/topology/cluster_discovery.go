@@ -22,7 +22,7 @@ const surveySize = 3
 var errForeignNode = backend.Unavailable(errors.New("the server no longer belongs to this cluster"))
 
 // checkMember refuses a connection to an address that another cluster has taken over.
-func (c *cluster) checkMember(ctx context.Context, conn *redis.Conn) error {
+func (c *cluster) checkMember(ctx context.Context, conn *redis.Client) error {
 	theirs, err := readLayout(ctx, conn.Pipeline(), "")
 	if err == nil && !theirs.sameCluster(c.layout.Load()) {
 		return errForeignNode

@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"context"
 	"errors"
-	"fmt"
 	"net"
 	"slices"
 	"strings"
@@ -12,7 +11,6 @@ import (
 	"github.com/redis/go-redis/v9"
 
 	"github.com/locker/locker/internal/backend"
-	"github.com/locker/locker/redisbackend/internal/script"
 	"github.com/locker/locker/redisbackend/internal/transport"
 )
 
@@ -53,13 +51,17 @@ func unique(list []string) []string {
 
 // readLayout queries the server at origin.
 func readLayout(ctx context.Context, pipe redis.Pipeliner, origin string) (*layout, error) {
-	info, slots := pipe.ClusterInfo(ctx), pipe.Do(ctx, "cluster", "slots")
+	info, slots := pipe.ClusterInfo(ctx), pipe.ClusterSlots(ctx)
 	_, _ = pipe.Exec(ctx) // CLUSTER INFO is optional
-	entries, err := slots.Slice()
-	if err != nil {
+	if err := slots.Err(); err != nil {
 		return nil, err
 	}
-	l, err := newLayout(parseSlots(entries, origin))
+	for _, slot := range slots.Val() {
+		for i, node := range slot.Nodes {
+			slot.Nodes[i].Addr = nodeAddr(node.Addr, origin)
+		}
+	}
+	l, err := newLayout(slots.Val())
 	if err != nil {
 		return nil, err
 	}
@@ -68,35 +70,15 @@ func readLayout(ctx context.Context, pipe redis.Pipeliner, origin string) (*layo
 	return l, nil
 }
 
-// parseSlots decodes CLUSTER SLOTS, where a host is null if the cluster hides its endpoints.
-func parseSlots(entries []any, origin string) (slots []redis.ClusterSlot) {
-	for i := range entries {
-		entry := script.Field[[]any](entries, i)
-		slot := redis.ClusterSlot{Start: int(script.Field[int64](entry, 0)), End: int(script.Field[int64](entry, 1))}
-		for j := 2; j < len(entry); j++ {
-			node := script.Field[[]any](entry, j)
-			host, port, id := script.Field[string](node, 0), script.Field[int64](node, 1), script.Field[string](node, 2)
-			slot.Nodes = append(slot.Nodes, redis.ClusterNode{ID: id, Addr: nodeAddr(host, fmt.Sprint(port), origin)})
-		}
-		slots = append(slots, slot)
-	}
-	return slots
-}
-
-// redirectTarget returns the address in a MOVED or ASK reply, where IPv6 hosts have no brackets.
-func redirectTarget(reply error, origin string) string {
-	text := reply.Error()
-	target := text[strings.LastIndexByte(text, ' ')+1:]
-	colon := strings.LastIndexByte(target, ':')
-	return nodeAddr(strings.Trim(target[:max(colon, 0)], "[]"), target[colon+1:], origin)
-}
-
-// nodeAddr joins host and port. An unknown host is that of the server that reported it.
-func nodeAddr(host, port, origin string) string {
+// nodeAddr corrects an address that the server at origin has reported. In a redirect, IPv6 hosts
+// have no brackets. A cluster that hides its endpoints names no host, which means that of origin.
+func nodeAddr(addr, origin string) string {
+	colon := strings.LastIndexByte(addr, ':')
+	host := strings.Trim(addr[:max(colon, 0)], "[]")
 	if host == "" || host == "?" {
 		host, _, _ = net.SplitHostPort(origin)
 	}
-	return net.JoinHostPort(host, port)
+	return net.JoinHostPort(host, addr[colon+1:])
 }
 
 // sameCluster reports whether a majority of the smaller layout's node IDs are in the other. A cluster

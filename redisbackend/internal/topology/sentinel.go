@@ -147,7 +147,7 @@ func (s *sentinel) adopt(view sentinelView, supersedes int) {
 }
 
 func (s *sentinel) ask(ctx context.Context, n *transport.Node) (sentinelView, error) {
-	return transport.Query(ctx, n, func(ctx context.Context, client redis.UniversalClient) (view sentinelView, _ error) {
+	view, err := transport.Query(ctx, n, func(ctx context.Context, client redis.UniversalClient) (view sentinelView, _ error) {
 		// The epoch is read first, so that it is never newer than the address.
 		details := redis.NewMapStringStringCmd(ctx, "sentinel", "master", s.name)
 		addr := redis.NewStringSliceCmd(ctx, "sentinel", "get-master-addr-by-name", s.name)
@@ -158,8 +158,6 @@ func (s *sentinel) ask(ctx context.Context, n *transport.Node) (sentinelView, er
 		case len(addr.Val()) == 2: // the user may lack permission for the details
 		case errors.Is(addr.Err(), redis.Nil), err == nil:
 			return view, fmt.Errorf("unknown primary %q (check the URL's path)", s.name)
-		case transport.HasCode(err, "NOAUTH", "WRONGPASS", "NOPERM"):
-			return view, errors.New("the Sentinel denied access (check sentinel_user and sentinel_password)")
 		default:
 			return view, err
 		}
@@ -168,6 +166,10 @@ func (s *sentinel) ask(ctx context.Context, n *transport.Node) (sentinelView, er
 		view.replicas, _ = strconv.Atoi(details.Val()["num-slaves"])
 		return view, nil
 	})
+	if transport.HasCode(err, "NOAUTH", "WRONGPASS", "NOPERM") {
+		err = errors.New("the Sentinel denied access (check sentinel_user and sentinel_password)")
+	}
+	return view, err
 }
 
 func (s *sentinel) current() (primary *transport.Node, epoch int) {
@@ -176,12 +178,19 @@ func (s *sentinel) current() (primary *transport.Node, epoch int) {
 	return s.primary, s.epoch
 }
 
-func (s *sentinel) Do(ctx context.Context, call script.Call) (transport.Result, error) {
+func (s *sentinel) Do(ctx context.Context, calls ...script.Call) []transport.Result {
 	primary, _ := s.current()
-	return s.refresh.do(ctx, primary, call)
+	results := primary.Do(ctx, calls...)
+	s.refresh.check(primary, results[0])
+	return results
 }
 
-func (s *sentinel) Subscribe(ctx context.Context, channel string) *redis.PubSub {
+func (s *sentinel) Owner(string) string {
+	primary, _ := s.current()
+	return primary.Addr
+}
+
+func (s *sentinel) Subscribe(ctx context.Context, channel string) (transport.Subscription, error) {
 	primary, _ := s.current()
 	return primary.Subscribe(ctx, channel)
 }

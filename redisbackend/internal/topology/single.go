@@ -18,6 +18,9 @@ func (s Single) Primaries(context.Context) ([]*transport.Node, error) {
 	return []*transport.Node{s.Node}, nil
 }
 
+// Owner implements [Router].
+func (s Single) Owner(string) string { return s.Addr }
+
 // Failover implements [Router].
 func (s Single) Failover() Failover { return Failover{Automatic: s.Addr == FailoverAddr} }
 
@@ -25,25 +28,38 @@ func (s Single) Failover() Failover { return Failover{Automatic: s.Addr == Failo
 const FailoverAddr = "FailoverClient"
 
 // shared is a Router on the application's client. The application may exhaust that client's pool,
-// so urgent calls have reserve connections.
+// so renewals and releases have reserve connections.
 type shared struct {
 	Single
+	pool    *redis.Client
 	reserve *transport.Node
 }
 
-func newShared(client redis.UniversalClient, cfg transport.Config) shared {
+func newShared(client redis.UniversalClient, pool *redis.Client, replicas int) shared {
+	cfg := transport.Config{Redis: *pool.Options(), Replicas: replicas}
 	borrowed := transport.Borrow(client, cfg)
-	cfg.Redis.PoolSize, cfg.Redis.MaxActiveConns, cfg.Redis.Limiter = 4, 0, nil
-	// After a failover go-redis closes only its own connections to the old primary.
-	cfg.Redis.ConnMaxLifetime, cfg.Redis.ConnMaxLifetimeJitter = time.Second, 0
-	return shared{Single{borrowed}, transport.Dial(cfg)}
+	cfg.Redis.PoolSize, cfg.Redis.MaxActiveConns, cfg.Redis.Limiter = transport.PoolSize, 0, nil
+	if cfg.Redis.Addr == FailoverAddr { // go-redis closes only its own connections to an old primary
+		cfg.Redis.ConnMaxLifetime, cfg.Redis.ConnMaxLifetimeJitter = time.Second, 0
+	}
+	return shared{Single{borrowed}, pool, transport.Dial(cfg)}
 }
 
-func (s shared) Do(ctx context.Context, call script.Call) (transport.Result, error) {
-	if !call.Urgent {
-		return s.Node.Do(ctx, call)
+func (s shared) Do(ctx context.Context, calls ...script.Call) []transport.Result {
+	if calls[0].Priority <= script.Release && (s.Hung() || s.exhausted()) {
+		return s.reserve.Do(ctx, calls...)
 	}
-	return s.DoWithReserve(ctx, call, s.reserve)
+	return s.Node.Do(ctx, calls...)
+}
+
+// exhausted reports whether a command would have to wait for a connection.
+func (s shared) exhausted() bool {
+	opts, stats := s.pool.Options(), s.pool.PoolStats()
+	size := opts.PoolSize
+	if opts.MaxActiveConns > 0 {
+		size = min(size, opts.MaxActiveConns)
+	}
+	return stats.IdleConns == 0 && int(stats.TotalConns) >= size
 }
 
 func (s shared) Close() {

@@ -17,7 +17,10 @@ import (
 // Router sends each call to the primary that has its key.
 type Router interface {
 	notify.Source
-	Do(ctx context.Context, call script.Call) (transport.Result, error)
+	// Do makes the calls and returns their results. It follows redirects, but does not retry.
+	Do(ctx context.Context, calls ...script.Call) []transport.Result
+	// Owner returns the address of the primary that has a key, as far as it is known.
+	Owner(key string) string
 	// Primaries returns the servers that together have all keys.
 	Primaries(ctx context.Context) ([]*transport.Node, error)
 	// Failover describes what happens when a primary fails.
@@ -62,13 +65,11 @@ func (r refresher) start(gate *backend.Gate, reload func(context.Context) error)
 	})
 }
 
-// do makes a call on n, and requests a reload if n seems to have failed.
-func (r refresher) do(ctx context.Context, n *transport.Node, call script.Call) (transport.Result, error) {
-	res, err := n.Do(ctx, call)
-	if errors.Is(err, locker.ErrUnavailable) || err != nil && n.Hung() {
+// check requests a reload if a result suggests that n has failed.
+func (r refresher) check(n *transport.Node, res transport.Result) {
+	if res.Err != nil && !transport.IsFull(res.Err) && (errors.Is(res.Err, locker.ErrUnavailable) || n.Hung()) {
 		r.request()
 	}
-	return res, err
 }
 
 func dialAll(cfg transport.Config, addrs []string) []*transport.Node {

@@ -2,7 +2,7 @@ package topology
 
 import (
 	"context"
-	"errors"
+	"net"
 	"testing"
 
 	"github.com/redis/go-redis/v9"
@@ -45,11 +45,12 @@ func TestChoose(t *testing.T) {
 	}
 }
 
-func TestRedirectTarget(t *testing.T) {
+func TestNodeAddr(t *testing.T) {
 	for reply, want := range map[string]string{
-		"MOVED 1 node:7000": "node:7000", "ASK 1 ::1:7000": "[::1]:7000", "ASK 1 :7000": "origin:7000",
+		"node:7000": "node:7000", "::1:7000": "[::1]:7000", "[::1]:7000": "[::1]:7000",
+		":7000": "origin:7000", "?:7000": "origin:7000",
 	} {
-		if got := redirectTarget(errors.New(reply), "origin:1"); got != want {
+		if got := nodeAddr(reply, "origin:1"); got != want {
 			t.Errorf("%q leads to %q, want %q", reply, got, want)
 		}
 	}
@@ -75,11 +76,18 @@ func (s staleSentinel) ProcessPipelineHook(redis.ProcessPipelineHook) redis.Proc
 func TestLowerEpochNeedsAllSentinels(t *testing.T) {
 	for replying, want := range map[int]string{1: "new:6379", 3: "old:6379"} {
 		s := &sentinel{gate: backend.NewGate()}
-		s.sentinels = dialAll(transport.Config{NewClient: func(opts *redis.Options) *redis.Client {
-			client := redis.NewClient(opts)
-			client.AddHook(staleSentinel{hangs: len(opts.Addr) > replying})
-			return client
-		}}, []string{"s", "ss", "sss"})
+		s.sentinels = dialAll(transport.Config{
+			Redis: redis.Options{Dialer: func(context.Context, string, string) (net.Conn, error) {
+				conn, _ := net.Pipe()
+				return conn, nil
+			}},
+			Check: func(context.Context, *redis.Client) error { return nil },
+			NewClient: func(opts *redis.Options) *redis.Client {
+				client := redis.NewClient(opts)
+				client.AddHook(staleSentinel{hangs: len(opts.Addr) > replying})
+				return client
+			},
+		}, []string{"s", "ss", "sss"})
 		s.adopt(sentinelView{primary: "new:6379", epoch: 5}, 5)
 		if err := s.reload(t.Context()); err != nil || s.primary.Addr != want {
 			t.Errorf("with %d replies the primary is %s (%v), want %s", replying, s.primary.Addr, err, want)

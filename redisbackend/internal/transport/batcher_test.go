@@ -2,85 +2,201 @@ package transport
 
 import (
 	"context"
+	"errors"
+	"slices"
+	"sync"
 	"testing"
 	"testing/synctest"
 	"time"
 
 	"github.com/locker/locker/internal/backend"
+	"github.com/locker/locker/redisbackend/internal/script"
 )
 
-// stalled is a batcher whose batches wait for a value on reply.
-type stalled struct {
-	*batcher
-	sizes chan int
-	reply chan bool
+// fakeServer is a link and its dialer. Each batch waits for a value on reply.
+type fakeServer struct {
+	*Node
+	began time.Time
+	reply chan bool // whether the connection is still usable
+
+	mu      sync.Mutex
+	dial    func() error
+	dials   []time.Duration
+	batches [][]script.Priority
+	closed  int
 }
 
-func newStalled(t *testing.T, poolSize int, ordered bool) stalled {
-	s := stalled{sizes: make(chan int, 100), reply: make(chan bool)}
-	s.batcher = newBatcher(backend.NewGate(), func(batch []*request, _ time.Duration) bool {
-		s.sizes <- len(batch)
-		return <-s.reply
-	}, poolSize, ordered)
+func newFakeServer(t *testing.T, limit int) *fakeServer {
+	s := &fakeServer{Node: &Node{gate: backend.NewGate()}, began: time.Now(), reply: make(chan bool)}
+	s.dial = func() error { return nil }
+	s.queue = newBatcher(s.gate, func() (link, error) {
+		s.mu.Lock()
+		s.dials = append(s.dials, time.Since(s.began))
+		dial := s.dial
+		s.mu.Unlock()
+		return s, dial()
+	}, limit, Timeout)
 	t.Cleanup(func() {
-		s.close()
 		close(s.reply)
+		s.Close()
 	})
 	return s
 }
 
-func (s stalled) call(ctx context.Context) {
-	s.add(&request{ctx: ctx, deadline: time.Now().Add(DefaultTimeout), done: func(Result, error) {}})
+func (s *fakeServer) send(batch []*Request) (_ []*Request, usable bool) {
+	var priorities []script.Priority
+	for _, r := range batch {
+		priorities = append(priorities, r.call.Priority)
+		defer r.finish(nil)
+	}
+	s.mu.Lock()
+	s.batches = append(s.batches, priorities)
+	s.mu.Unlock()
+	return nil, <-s.reply
+}
+
+func (s *fakeServer) close() {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.closed++
+}
+
+func (s *fakeServer) call(ctx context.Context, p script.Priority) *Request {
+	defer synctest.Wait()
+	return &s.Start(ctx, script.Call{Priority: p})[0]
+}
+
+func (s *fakeServer) answer() {
+	s.reply <- true
 	synctest.Wait()
 }
 
-func TestHungBatchesDoNotBlockOthers(t *testing.T) {
+func TestHungBatchesDelayOthersBriefly(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		s, began := newStalled(t, PoolSize, false), time.Now()
-		for i := range maxBatches {
-			s.call(t.Context())
-			<-s.sizes
-			if delayed := time.Since(began) > 0; delayed != (i >= eagerBatches) {
-				t.Errorf("batch %d was sent after %v", i, time.Since(began))
-			}
+		s := newFakeServer(t, width+2)
+		for range 400 {
+			s.call(t.Context(), script.Normal)
+			time.Sleep(10 * time.Millisecond)
 		}
-		if !s.hung() {
-			t.Errorf("not hung after %v", time.Since(began))
+		const ms = time.Millisecond
+		if want := []time.Duration{0, 10 * ms, 20 * ms, 30 * ms, 40 * ms, 50 * ms, 60 * ms, 70 * ms, 320 * ms, 570 * ms}; !slices.Equal(s.dials, want) {
+			t.Errorf("dialed at %v, want %v", s.dials, want)
+		}
+		if !s.Hung() {
+			t.Error("the server does not count as hung")
 		}
 	})
 }
 
-func TestOrderedCallsWaitAndCanceledOnesAreDropped(t *testing.T) {
+func TestSmallBatchesWaitBesideALargeOne(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		s := newStalled(t, PoolSize, true)
-		s.call(t.Context())
-		<-s.sizes
+		s := newFakeServer(t, PoolSize)
+		s.Start(t.Context(), make([]script.Call, 3*width)...)
+		synctest.Wait()
+		for range 4 {
+			s.call(t.Context(), script.Normal)
+		}
+		s.call(t.Context(), script.Renewal)
+		if len(s.batches) != 3 || len(s.batches[1]) != 3 || len(s.batches[2]) != 2 {
+			t.Errorf("sent %v, want batches of 3 and 2 after the first", s.batches)
+		}
+	})
+}
+
+func TestRenewalsGoFirstAndCanceledCallsNotAtAll(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s := newFakeServer(t, 1)
 		ctx, cancel := context.WithCancel(t.Context())
-		s.call(t.Context())
-		s.call(ctx)
-		s.call(t.Context())
+		sent := s.call(ctx, script.Normal)
+		s.call(t.Context(), script.CleanUp)
+		s.call(t.Context(), script.Normal)
+		unsent := s.call(ctx, script.Renewal)
+		s.call(t.Context(), script.Release)
+		s.call(t.Context(), script.Renewal)
 		cancel()
-		if len(s.sizes) > 0 {
-			t.Fatal("a call overtook the batch in flight")
+		if !sent.Wait().Stray || unsent.Wait().Stray {
+			t.Error("only the call that was sent has an unknown outcome")
 		}
-		s.reply <- true
-		if size := <-s.sizes; size != 2 {
-			t.Errorf("the next batch has %d calls, want 2", size)
+		s.answer()
+		want := []script.Priority{script.Renewal, script.Release, script.Normal, script.CleanUp}
+		if len(s.batches) != 2 || !slices.Equal(s.batches[1], want) {
+			t.Errorf("sent %v, want %v as the second batch", s.batches, want)
 		}
 	})
 }
 
-func TestTimeoutGrowsWithTheRoundTrip(t *testing.T) {
+func TestQueueKeepsNothingAbandonedOrOld(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		s := newStalled(t, PoolSize, false)
-		s.call(t.Context())
-		time.Sleep(400 * time.Millisecond)
-		s.reply <- true
+		s := newFakeServer(t, 1)
+		s.call(t.Context(), script.Normal)
+		patient := s.call(t.Context(), script.Normal)
+		ctx, cancel := context.WithCancel(t.Context())
+		s.Start(ctx, make([]script.Call, 1000)...)
+		cancel()
+		time.Sleep(patience)
 		synctest.Wait()
-		s.add(&request{ctx: t.Context(), deadline: time.Now().Add(time.Second)})
-		synctest.Wait()
-		if want := 3200 * time.Millisecond; s.timeout != want {
-			t.Errorf("the timeout is %v, want %v", s.timeout, want)
+		s.queue.mu.Lock()
+		left := len(s.queue.queues[script.Renewal])
+		s.queue.mu.Unlock()
+		if left > 0 {
+			t.Errorf("%d abandoned calls are still queued", left)
+		}
+		if res := patient.Wait(); !errors.Is(res.Err, ErrTimeout) || res.Stray || time.Since(s.began) != Timeout+patience {
+			t.Errorf("got %+v after %v", res, time.Since(s.began))
+		}
+	})
+}
+
+func TestConnectingOutlivesTheCall(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s := newFakeServer(t, PoolSize)
+		s.dial = func() error {
+			time.Sleep(3 * time.Second)
+			return nil
+		}
+		ctx, cancel := context.WithTimeout(t.Context(), 2*time.Second)
+		defer cancel()
+		if res := s.call(ctx, script.Normal).Wait(); !errors.Is(res.Err, context.DeadlineExceeded) || res.Stray {
+			t.Errorf("got %+v", res)
+		}
+		time.Sleep(2 * time.Second)
+		s.call(t.Context(), script.Normal)
+		if len(s.dials) != 1 || len(s.batches) != 1 {
+			t.Errorf("dialed at %v and sent %v, want one of each", s.dials, s.batches)
+		}
+	})
+}
+
+func TestSilenceDiscardsIdleConnections(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s := newFakeServer(t, PoolSize)
+		for range 3 {
+			s.call(t.Context(), script.Normal)
+		}
+		for range 3 {
+			s.answer()
+		}
+		s.call(t.Context(), script.Renewal)
+		time.Sleep(2 * hungAfter)
+		s.call(t.Context(), script.Renewal)
+		if len(s.dials) != 4 || s.closed != 2 {
+			t.Errorf("%d dials and %d closed connections, want 4 and 2", len(s.dials), s.closed)
+		}
+	})
+}
+
+// A server at maxclients refuses further connections, while the first one works.
+func TestRefusedConnectionsAreNotRepeatedAtOnce(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s := newFakeServer(t, PoolSize)
+		s.call(t.Context(), script.Normal)
+		s.dial = func() error { return errors.New("refused") }
+		for range 100 {
+			s.call(t.Context(), script.Normal)
+		}
+		s.answer()
+		if len(s.dials) != 2 || len(s.batches[1]) != 100 {
+			t.Errorf("dialed at %v and sent %v", s.dials, s.batches)
 		}
 	})
 }

@@ -7,6 +7,11 @@ import (
 	"time"
 )
 
+type outcome[T any] struct {
+	value T
+	err   error
+}
+
 // Survey queries several servers at once, without waiting long for those that hang.
 type Survey[T any] struct {
 	Ask func(context.Context, *Node) (T, error)
@@ -54,12 +59,13 @@ func (s Survey[T]) Run(ctx context.Context, nodes []*Node) (replies []T, errs []
 	return replies, errs
 }
 
-// Each calls f concurrently for all items, a batch at a time, so that its calls share round trips.
+// Each calls f concurrently for all items, a few at a time, so that its calls share round trips.
 func Each[T any](items []T, f func(i int, item T)) {
+	const atOnce = 128
 	var running sync.WaitGroup
 	for i, item := range items {
 		running.Go(func() { f(i, item) })
-		if (i+1)%maxBatch == 0 {
+		if (i+1)%atOnce == 0 {
 			running.Wait()
 		}
 	}

@@ -52,7 +52,7 @@ func IsReply(err error) bool {
 // HasCode reports whether err is an error reply that starts with one of codes.
 func HasCode(err error, codes ...string) bool {
 	return IsReply(err) && slices.ContainsFunc(codes, func(code string) bool {
-		// Redis 6.2 wraps the errors of commands in a script.
+		// Redis 6.2 wraps the errors of commands in a script, which redis.IsOOMError and its like miss.
 		return redis.HasErrorPrefix(err, code) || strings.Contains(err.Error(), ": -"+code)
 	})
 }
@@ -89,13 +89,31 @@ func isPoolFull(err error) bool {
 	return errors.Is(err, redis.ErrPoolTimeout) || errors.Is(err, redis.ErrPoolExhausted)
 }
 
+// IsFull reports whether the server refuses writes for lack of memory or disk space. Unlike a
+// failover, that does not end by itself within seconds.
+func IsFull(err error) bool { return HasCode(err, "OOM ", "MISCONF") }
+
+// isBusy reports whether err is the reply of a server that cannot run a script for now.
+func isBusy(err error) bool {
+	return IsFull(err) || redis.IsMaxClientsError(err) ||
+		HasCode(err, "LOADING", "READONLY", "MASTERDOWN", "CLUSTERDOWN", "TRYAGAIN", "NOREPLICAS", "BUSY ")
+}
+
+// isDefinite reports whether a call that failed with err has changed nothing. Not every error reply
+// proves that: a script does not roll back, and a proxy may have lost the server's reply.
+func isDefinite(err error) bool {
+	if op, ok := errors.AsType[*net.OpError](err); ok {
+		return op.Op == "dial"
+	}
+	return isPoolFull(err) || isBusy(err) ||
+		HasCode(err, "NOSCRIPT", "MOVED ", "ASK ", "CROSSSLOT", "NOAUTH", "WRONGPASS", "NOPERM")
+}
+
 func isTemporary(err error) bool {
 	if _, network := errors.AsType[net.Error](err); network || isBroken(err) {
 		return !isTLSFailure(err)
 	}
-	return isPoolFull(err) ||
-		HasCode(err, "LOADING", "READONLY", "MASTERDOWN", "CLUSTERDOWN", "TRYAGAIN", "NOREPLICAS",
-			"BUSY ", "UNBLOCKED", "max number of clients") ||
+	return isPoolFull(err) || isBusy(err) || HasCode(err, "UNBLOCKED") ||
 		containsAny(err.Error(), "non local key", "cluster is down", "sentinels specified",
 			"hash slot is migrating", "WAIT cannot be used with replica")
 }
@@ -106,6 +124,7 @@ var hints = []struct{ sign, hint string }{
 	{"NOPERM", "the Redis user lacks a permission"},
 	{"READONLY", "the server is a read-only replica"},
 	{"OOM ", "the server is out of memory (raise maxmemory or lower retention)"},
+	{"MISCONF", "the server cannot write to its disk"},
 	{"MOVED ", "the server is part of a cluster (write redis+cluster:// or pass a *redis.ClusterClient)"},
 	{"cluster support disabled", "the server is not part of a cluster (write redis://)"},
 	{"non local key", "the lock's slot is being migrated"},

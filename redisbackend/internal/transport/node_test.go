@@ -37,8 +37,8 @@ func TestRestartIsQuiet(t *testing.T) {
 		}
 		for range 5 {
 			// Nothing is written to a connection that the server has closed.
-			if res, err := n.Do(t.Context(), store.Inspect("k")); !errors.Is(err, step.want) || res.Stray {
-				t.Errorf("got %+v, %v; want %v", res, err, step.want)
+			if res := n.Do(t.Context(), store.Inspect("k"))[0]; !errors.Is(res.Err, step.want) || res.Stray {
+				t.Errorf("got %+v, want %v", res, step.want)
 			}
 		}
 	}

@@ -3,8 +3,7 @@ package transport
 import (
 	"cmp"
 	"context"
-	"slices"
-	"sync/atomic"
+	"net"
 	"time"
 
 	"github.com/redis/go-redis/v9"
@@ -15,78 +14,64 @@ import (
 const (
 	// replicaTimeout is how long the server waits for its replicas to confirm.
 	replicaTimeout = time.Second
+	// maxGroup limits the calls that share a script, which blocks the server while it runs.
+	maxGroup = 64
 	// maxSends bounds how often a call is sent to supply a script or a key.
 	maxSends = 8
 )
 
-// request is a call on its way through a Node.
-type request struct {
-	ctx      context.Context
-	call     script.Call
-	deadline time.Time
-	done     func(Result, error)
-
-	withSource bool // the server does not have the script cached
-	redialed   bool
-	first      tracedArg
-	replies    int32
-	result     Result
-	err        error
+// command is the script for some requests.
+type command struct {
+	*redis.Cmd
+	requests []*Request
 }
 
-func (r *request) abandoned(now time.Time) bool { return r.ctx.Err() != nil || now.After(r.deadline) }
+// NoRetry implements [redis.Cmder]. A silent retry by the application's client would hide that a
+// copy of the call is still in flight.
+func (*command) NoRetry() bool { return true }
 
-// tracedArg records when and how often go-redis writes it. A borrowed client does not report its
-// retries, and the time to get a connection should not count against a lease.
-type tracedArg struct {
-	text    string
-	writes  atomic.Int32
-	written atomic.Pointer[time.Time] // first in this round trip
-}
-
-// MarshalBinary implements [encoding.BinaryMarshaler].
-func (a *tracedArg) MarshalBinary() ([]byte, error) {
-	a.writes.Add(1)
-	a.written.CompareAndSwap(nil, new(time.Now()))
-	return []byte(a.text), nil
-}
-
-func (a *tracedArg) String() string { return a.text }
-
-// send completes every request of a batch, and reports whether the server replied.
-func (n *Node) send(batch []*request, timeout time.Duration) (replied bool) {
+// send implements link.
+func (c *conn) send(batch []*Request) (again []*Request, usable bool) {
 	ctx := context.Background()
 	if len(batch) == 1 {
-		ctx = batch[0].ctx // for the application's hooks
+		ctx = context.WithoutCancel(batch[0].ctx) // for the application's hooks
 	}
-	if n.replicas > 0 {
-		timeout += replicaTimeout // so that a missing replica is not mistaken for a dead connection
-	}
-	ctx, cancel := n.detach(ctx, timeout)
+	ctx, cancel := c.node.limit(ctx, Timeout)
 	defer cancel()
-	for sends := 1; len(batch) > 0; sends++ {
-		n.roundTrip(ctx, batch)
-		batch = slices.DeleteFunc(batch, func(r *request) bool {
-			replied = replied || r.replies > 0
-			if n.prepareRetry(r) && sends < maxSends && !r.abandoned(time.Now()) {
-				return false
-			}
-			r.result.Stray = r.first.writes.Load() > r.replies
-			r.done(r.result, n.explain(r.err))
-			return true
-		})
+	if r := batch[0]; r.query != nil {
+		r.result.Err = r.query(ctx, c.client)
+	} else {
+		c.roundTrip(ctx, batch)
 	}
-	return replied
+	usable = true
+	for _, r := range batch {
+		if r.result.Err != nil && c.spent() {
+			r.result.Err = net.ErrClosed
+		}
+		if err := r.result.Err; err != nil && (isBroken(err) || isTimeout(err) || HasCode(err, "READONLY")) {
+			usable = false
+		}
+		if r.sends++; r.amend() && r.sends < maxSends {
+			again = append(again, r)
+		} else {
+			r.finish(c.node.explain(r.result.Err))
+		}
+	}
+	return again, usable
 }
 
-// prepareRetry reports whether r should be sent again at once, and adds what the server lacked.
-func (n *Node) prepareRetry(r *request) bool {
-	switch {
+// amend reports whether r should be sent again at once, and adds what the server lacked.
+func (r *Request) amend() bool {
+	switch err := r.result.Err; {
 	case r.result.Status == script.Undeclared:
-		r.call, r.err = r.call.Declare(r.result.ID), ErrTimeout // in case no time is left
-	case HasCode(r.err, "NOSCRIPT"):
+		r.call, r.result.Err = r.call.Declare(r.result.ID), ErrTimeout // if it has no sends left
+	case err == nil:
+		return false
+	case HasCode(err, "NOSCRIPT"):
 		r.withSource = true
-	case n.checkConnection(r.err) && !r.redialed:
+	case r.query == nil && HasCode(err, "CROSSSLOT"): // the server has been split into shards
+		r.call.Ungroup()
+	case isBroken(err) && !r.redialed:
 		r.redialed = true
 	default:
 		return false
@@ -94,78 +79,79 @@ func (n *Node) prepareRetry(r *request) bool {
 	return true
 }
 
-// roundTrip sends the batch on one connection. WAIT follows on the same connection, because it
+// roundTrip sends the calls on one connection. WAIT follows on the same connection, because it
 // covers only that connection's writes.
-func (n *Node) roundTrip(ctx context.Context, batch []*request) {
-	sent := time.Now()
-	confirm := n.replicas > 0 && slices.ContainsFunc(batch, func(r *request) bool { return r.call.Durable })
-	if r := batch[0]; len(batch) == 1 && !confirm && !r.call.Asking {
-		r.record(r.eval(ctx, n.client), sent, nil)
-		return
-	}
-	pipe := n.client.Pipeline()
-	cmds := make([]*redis.Cmd, len(batch))
-	for i, r := range batch {
-		if r.call.Asking {
+func (c *conn) roundTrip(ctx context.Context, batch []*Request) {
+	cmds, replicas := commands(ctx, batch), 0
+	pipe := c.client.Pipeline()
+	for _, cmd := range cmds {
+		if cmd.requests[0].call.Asking {
 			pipe.Do(ctx, "asking")
 		}
-		cmds[i] = r.eval(ctx, pipe)
+		if cmd.requests[0].call.Durable {
+			replicas = c.node.cfg.Replicas
+		}
+		_ = pipe.Process(ctx, cmd) // only queues it
 	}
 	var wait *redis.Cmd
-	if confirm {
-		wait = pipe.Do(ctx, "wait", n.replicas, replicaTimeout.Milliseconds())
+	if replicas > 0 {
+		wait = pipe.Do(ctx, "wait", replicas, replicaTimeout.Milliseconds())
 	}
-	_, err := pipe.Exec(ctx)
-	for i, r := range batch {
-		r.record(cmds[i], sent, err)
-		if confirm && r.call.Durable && r.result.Status == script.OK {
-			if confirmed, err := wait.Int(); confirmed < n.replicas {
-				r.err = cmp.Or(err, ErrReplicas)
+	sent := time.Now()
+	var batchErr, waitErr error
+	if pipe.Len() == 1 {
+		batchErr = c.client.Process(ctx, cmds[0]) // hooks see a plain command
+	} else {
+		_, batchErr = pipe.Exec(ctx)
+	}
+	if wait != nil {
+		if confirmed, err := wait.Int(); confirmed < replicas {
+			waitErr = cmp.Or(err, ErrReplicas)
+		}
+	}
+	for _, cmd := range cmds {
+		value, err := cmd.Result()
+		if err == nil && value == nil {
+			err = batchErr // a hook failed the pipeline without marking its commands
+		}
+		for i, r := range cmd.requests {
+			res := Result{Err: err, Sent: sent, Stray: r.result.Stray}
+			if err == nil {
+				res.Reply, res.Err = script.ParseReply(value, i)
 			}
+			if res.Err != nil && !c.spent() && !isDefinite(res.Err) {
+				res.Stray = true
+			} else if waitErr != nil && r.call.Durable && res.Status == script.OK {
+				res.Err, res.Stray = waitErr, true
+			}
+			r.result = res
 		}
 	}
 }
 
-func (r *request) eval(ctx context.Context, client redis.Scripter) *redis.Cmd {
-	args := arguments(r.call)
-	r.first.text, args[0] = r.call.Args[0], &r.first
-	source, sha := r.call.Script()
-	if r.withSource {
-		return client.Eval(ctx, source, r.call.Keys, args...)
+// commands keeps the order of the batch, and lets neighbors share a script where they can.
+func commands(ctx context.Context, batch []*Request) (cmds []*command) {
+	calls := make([]*script.Call, 0, maxGroup)
+	for len(batch) > 0 {
+		first := batch[0]
+		calls = append(calls[:0], &first.call)
+		for _, r := range batch[1:min(len(batch), maxGroup)] {
+			if !first.call.Joins(r.call) {
+				break
+			}
+			calls = append(calls, &r.call)
+		}
+		cmd := redis.NewCmd(ctx, script.Command(calls, first.withSource)...)
+		cmds, batch = append(cmds, &command{cmd, batch[:len(calls)]}), batch[len(calls):]
 	}
-	return client.EvalSha(ctx, sha, r.call.Keys, args...)
+	return cmds
 }
 
-func (r *request) record(cmd *redis.Cmd, sent time.Time, batchErr error) {
-	r.result, r.err = Result{Sent: sent}, cmd.Err()
-	if written := r.first.written.Swap(nil); written != nil {
-		r.result.Sent = *written
-	}
-	if r.err == nil && cmd.Val() == nil {
-		r.err = batchErr // a hook failed the pipeline without marking its commands
-	}
-	if r.err == nil || IsReply(r.err) {
-		r.replies++
-	}
-	if r.err == nil {
-		r.result.Reply, r.err = script.ParseReply(cmd.Val())
-	}
-}
-
-// Eval makes a call directly on a connection.
-func Eval(ctx context.Context, conn redis.Scripter, call script.Call) (script.Reply, error) {
-	source, _ := call.Script()
-	value, err := conn.Eval(ctx, source, call.Keys, arguments(call)...).Result()
+// Eval makes a call directly on a client.
+func Eval(ctx context.Context, client *redis.Client, call script.Call) (script.Reply, error) {
+	value, err := client.Do(ctx, script.Command([]*script.Call{&call}, true)...).Result()
 	if err != nil {
 		return script.Reply{}, err
 	}
-	return script.ParseReply(value)
-}
-
-func arguments(call script.Call) []any {
-	args := make([]any, len(call.Args))
-	for i, arg := range call.Args {
-		args[i] = arg
-	}
-	return args
+	return script.ParseReply(value, 0)
 }

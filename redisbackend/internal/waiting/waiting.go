@@ -1,4 +1,7 @@
 // Package waiting holds the polling loop of Acquire, for one server and for Redlock.
+//
+// It is the only part of the backend that retries after a failure, because a waiter must keep its
+// request ID to keep its place. The Client retries renewals and releases.
 package waiting
 
 import (
@@ -25,7 +28,9 @@ const (
 	// pollTimeout bounds a poll, whose connection may be dead. It doubles after a failure, because
 	// the network may just be slow.
 	pollTimeout = 1500 * time.Millisecond
-	retryDelay  = 300 * time.Millisecond
+	// retryDelay follows the first failure. It doubles up to maxPoll, so that a waiter sends a
+	// failing server no more requests than a healthy one.
+	retryDelay = 300 * time.Millisecond
 	// An Acquire survives an outage this long; see Loop.tolerance.
 	shortOutage, longOutage = 4500 * time.Millisecond, time.Minute
 	// gatherTime is how long a waiter that one server has woken waits for the others.
@@ -35,12 +40,12 @@ const (
 // ErrFinished is the error for a request that the server has already seen end.
 var ErrFinished = errors.New("the request was already released, withdrawn or expired: retry with a new ID")
 
-// Outcome is the result of a poll that got a reply.
+// Outcome is the result of a poll.
 type Outcome struct {
 	Lease   locker.Lease
 	Refusal error         // why the lock was not granted; nil if it was
 	Delay   time.Duration // until the next poll
-	Stray   bool          // a copy of the request may still be in flight
+	Stray   bool          // a copy of the request has an unknown outcome; also set with an error
 }
 
 // Delay returns the time until a waiter's next poll. No event announces the end of a lease, so the
@@ -57,6 +62,7 @@ func Delay(remaining time.Duration, position int) time.Duration {
 type Loop struct {
 	Poll     func(context.Context, script.Mode) (Outcome, error)
 	Wake     <-chan struct{} // nil if the request does not wait
+	Closed   <-chan struct{} // ends the wait
 	Quorum   int             // wake-ups after which to poll at once
 	Failover bool            // another server takes over if this one fails
 
@@ -68,7 +74,7 @@ type Loop struct {
 // Run polls until the lock is granted, ctx ends or the server fails.
 func (l *Loop) Run(ctx context.Context) (Outcome, error) {
 	lastReply := time.Now()
-	for timeout := pollTimeout; ; {
+	for timeout, retry := pollTimeout, retryDelay; ; {
 		out, err := l.poll(ctx, timeout)
 		switch {
 		case err == nil && out.Refusal == nil:
@@ -78,7 +84,8 @@ func (l *Loop) Run(ctx context.Context) (Outcome, error) {
 		case err == nil && l.Wake == nil:
 			return out, out.Refusal
 		case err == nil:
-			l.refusal, l.failure, lastReply, timeout = out.Refusal, nil, time.Now(), pollTimeout
+			l.refusal, l.failure, lastReply = out.Refusal, nil, time.Now()
+			timeout, retry = pollTimeout, retryDelay
 		case transport.Ended(ctx) != nil && !errors.Is(err, locker.ErrUnavailable):
 			return out, l.interrupted(ctx)
 		default:
@@ -86,8 +93,8 @@ func (l *Loop) Run(ctx context.Context) (Outcome, error) {
 			if left <= 0 || ctx.Err() != nil {
 				return out, err
 			}
-			l.failure, out.Delay = err, transport.Jitter(retryDelay)
-			timeout = min(2*timeout, transport.DefaultTimeout, max(left, pollTimeout))
+			l.failure, out.Delay = err, min(transport.Jitter(retry), left)
+			timeout, retry = min(2*timeout, transport.Timeout, max(left, pollTimeout)), min(2*retry, maxPoll)
 		}
 		if !l.pause(ctx, out.Delay) {
 			return out, l.interrupted(ctx)
@@ -111,7 +118,7 @@ func (l *Loop) poll(ctx context.Context, timeout time.Duration) (Outcome, error)
 	if errors.Is(err, context.DeadlineExceeded) && transport.Ended(ctx) == nil {
 		err = fmt.Errorf("%w of %v", transport.ErrTimeout, timeout)
 	}
-	l.stray = l.stray || out.Stray || err != nil
+	l.stray = l.stray || out.Stray
 	out.Stray = l.stray
 	return out, err
 }
@@ -120,7 +127,8 @@ func (l *Loop) poll(ctx context.Context, timeout time.Duration) (Outcome, error)
 func (l *Loop) tolerance(ctx context.Context, err error) time.Duration {
 	_, hasDeadline := ctx.Deadline()
 	queued := l.refusal != nil
-	failingOver := l.Failover && errors.Is(err, locker.ErrUnavailable) && !errors.Is(err, transport.ErrReplicas)
+	failingOver := l.Failover && errors.Is(err, locker.ErrUnavailable) &&
+		!errors.Is(err, transport.ErrReplicas) && !transport.IsFull(err)
 	recoverable := failingOver || errors.Is(err, transport.ErrTimeout)
 	switch {
 	case errors.Is(err, ErrFinished), errors.Is(err, locker.ErrClosed):
@@ -133,7 +141,7 @@ func (l *Loop) tolerance(ctx context.Context, err error) time.Duration {
 	return 0
 }
 
-// pause waits until it is time to poll, and reports whether ctx is still live.
+// pause waits until it is time to poll, and reports whether the wait goes on.
 func (l *Loop) pause(ctx context.Context, delay time.Duration) bool {
 	timer := time.NewTimer(delay)
 	defer timer.Stop()
@@ -145,12 +153,17 @@ func (l *Loop) pause(ctx context.Context, delay time.Duration) bool {
 			return true
 		case <-ctx.Done():
 			return false
+		case <-l.Closed:
+			return false
 		}
 	}
 	return true
 }
 
 func (l *Loop) interrupted(ctx context.Context) error {
+	if ctx.Err() == nil {
+		return locker.ErrClosed
+	}
 	if reason := cmp.Or(l.failure, l.refusal); reason != nil {
 		return fmt.Errorf("%w while waiting: %w", ctx.Err(), reason)
 	}

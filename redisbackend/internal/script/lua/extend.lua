@@ -1,10 +1,11 @@
 -- See Store.Extend.
-local ttl = tonumber(ARGV[5])
-local lock = load()
+return serve(function(ttl)
+  local lock = load()
 
-if not lock.held or lock.id ~= me then
-  return reply('lost')
-end
-lock.ends = now + ttl
-overwrite(lock)
-return reply('ok')
+  if not lock.held or lock.id ~= me then
+    return reply('lost')
+  end
+  lock.ends = now + ttl
+  overwrite(lock)
+  return reply('ok')
+end)

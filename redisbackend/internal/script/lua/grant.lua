@@ -127,3 +127,8 @@ local function refuse(lock, mode, arrival)
   end
   return reply(added and 'queued' or 'held', 0, more)
 end
+
+-- Like serve, for steps that need memory. One call's write must not open a full server to the rest.
+local function serve_unless_full(step)
+  return calls > 1 and out_of_memory() or serve(step)
+end

@@ -1,7 +1,5 @@
 -- The queue is two sorted sets of "<id> <channel>", scored by arrival and by last poll.
 -- The state caches the first member as "head", so an uncontended lock never reads the sets.
-local order, seen = key .. ':order', key .. ':seen'
-local member = me .. ' ' .. channel
 
 -- Publishes an event for a member. If the server refuses, clients find out by polling.
 -- Earlier releases may append "+" to their channel.

@@ -1,8 +1,10 @@
 -- See Store.Reclaim.
-local lock = load()
+return serve(function()
+  local lock = load()
 
-if lock.held or lock.covers ~= PINNED then
-  return reply('skipped')
-end
-overwrite(lock)
-return reply('ok')
+  if lock.held or lock.covers ~= PINNED then
+    return reply('skipped')
+  end
+  overwrite(lock)
+  return reply('ok')
+end)

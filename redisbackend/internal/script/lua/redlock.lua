@@ -6,8 +6,9 @@ local function attempt_of(lock)
 end
 
 -- Returns the time since which the server has lost no data, or nil if that is unknown.
-local function intact_since(marker)
-  local since = string.match(redis.call('GET', marker) or '', '(%d+)$')
+-- The call's fifth key is the marker.
+local function intact_since()
+  local since = string.match(redis.call('GET', KEYS[offset + 5]) or '', '(%d+)$')
   if since and tonumber(since) <= now then -- otherwise the clock was set back
     return tonumber(since)
   end

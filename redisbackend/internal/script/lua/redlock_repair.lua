@@ -1,18 +1,19 @@
--- See Store.Repair. KEYS[6] is the marker.
-local ends, label, token = tonumber(ARGV[5]), ARGV[6], tonumber(ARGV[7])
-local quarantine, serve_by = tonumber(ARGV[8]), tonumber(ARGV[9])
-local lock, intact = load(), intact_since(KEYS[6])
+-- See Store.Repair.
+return serve_unless_full(function(ends, label, token, quarantine, serve_by)
+  ends, token, serve_by = tonumber(ends), tonumber(token), tonumber(serve_by)
+  local lock, intact = load(), intact_since()
 
--- A vote that merely expired on this server may be restored.
-local outcome = redis.call('GET', tombstone(me))
-if outcome and outcome ~= 'expired' or lock.id == me and lock.ends == 0 then
-  return reply('finished')
-elseif now >= ends or now > serve_by then
-  return reply('late')
-elseif lock.held or not intact or now < intact + quarantine then
-  return reply('skipped')
-elseif not bury(lock, 'expired') then
-  return reply('undeclared', 0, {id = lock.id})
-end
--- Failed attempts of other requests may have left a greater token here.
-return grant(lock, 'poll', math.max(token, lock.token), ends, label)
+  -- A vote that merely expired on this server may be restored.
+  local outcome = redis.call('GET', tombstone(me))
+  if outcome and outcome ~= 'expired' or lock.id == me and lock.ends == 0 then
+    return reply('finished')
+  elseif now >= ends or now > serve_by then
+    return reply('late')
+  elseif lock.held or not intact or now < intact + quarantine then
+    return reply('skipped')
+  elseif not bury(lock, 'expired') then
+    return reply('undeclared', 0, {id = lock.id})
+  end
+  -- Failed attempts of other requests may have left a greater token here.
+  return grant(lock, 'poll', math.max(token, lock.token), ends, label)
+end)

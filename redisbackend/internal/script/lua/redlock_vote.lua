@@ -1,38 +1,37 @@
--- See Store.Vote. KEYS[6] is the marker.
-local ttl, label, mode = tonumber(ARGV[5]), ARGV[6], ARGV[7]
-local attempt, arrival = tonumber(ARGV[8]), ARGV[9]
-local quarantine, serve_by = tonumber(ARGV[10]), tonumber(ARGV[11])
-
-if redis.call('GET', tombstone(me)) then
-  return reply('finished')
-elseif serve_by > 0 and now > serve_by then
-  return reply('late')
-end
-local intact = intact_since(KEYS[6])
-if not intact then
-  return reply('unmarked')
-elseif now < intact + quarantine then
-  return reply('quarantined', 0, {remaining = intact + quarantine - now})
-end
-
-local lock = load()
-if lock.id == me then
-  local previous = attempt_of(lock)
-  if lock.ends == 0 or previous > attempt or previous == attempt and not lock.held then
-    return reply('finished') -- released, or a late copy
-  elseif lock.held then
-    lock.ends, lock.channel, lock.label = now + ttl, channel, label
-    save(lock)
-    return reply('ok', lock.token)
+-- See Store.Vote.
+return serve_unless_full(function(ttl, label, mode, attempt, arrival, quarantine, serve_by)
+  attempt, serve_by = tonumber(attempt), tonumber(serve_by)
+  if redis.call('GET', tombstone(me)) then
+    return reply('finished')
+  elseif serve_by > 0 and now > serve_by then
+    return reply('late')
   end
-end
-if not is_my_turn(lock, mode) then
-  return refuse(lock, mode, arrival)
-elseif not bury(lock, 'expired') then
-  return reply('undeclared', 0, {id = lock.id})
-end
+  local intact = intact_since()
+  if not intact then
+    return reply('unmarked')
+  elseif now < intact + quarantine then
+    return reply('quarantined', 0, {remaining = intact + quarantine - now})
+  end
 
--- A token whose state has expired is older than TOMBSTONE_TTL. A token lost with the server's data
--- is below the end of the quarantine, which is longer than the servers' clocks differ.
-local floor = math.max(lock.exists and lock.token or now - TOMBSTONE_TTL, intact + quarantine)
-return grant(lock, mode, math.max(attempt, floor + 1), now + ttl, label)
+  local lock = load()
+  if lock.id == me then
+    local previous = attempt_of(lock)
+    if lock.ends == 0 or previous > attempt or previous == attempt and not lock.held then
+      return reply('finished') -- released, or a late copy
+    elseif lock.held then
+      lock.ends, lock.channel, lock.label = now + ttl, channel, label
+      save(lock)
+      return reply('ok', lock.token)
+    end
+  end
+  if not is_my_turn(lock, mode) then
+    return refuse(lock, mode, arrival)
+  elseif not bury(lock, 'expired') then
+    return reply('undeclared', 0, {id = lock.id})
+  end
+
+  -- A token whose state has expired is older than TOMBSTONE_TTL. A token lost with the server's data
+  -- is below the end of the quarantine, which is longer than the servers' clocks differ.
+  local floor = math.max(lock.exists and lock.token or now - TOMBSTONE_TTL, intact + quarantine)
+  return grant(lock, mode, math.max(attempt, floor + 1), now + ttl, label)
+end)

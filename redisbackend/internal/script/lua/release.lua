@@ -1,36 +1,54 @@
 -- See Store.Release.
-local kind = ARGV[5]
-local lock = load()
-local holds = lock.held and lock.id == me
-local late = kind == 'late' or kind == 'withdraw'
-local keep = millis(late and LATE_TOMBSTONE_TTL or TOMBSTONE_TTL)
+local full = out_of_memory()
 
-ignore_maxmemory()
-if kind ~= 'plain' and (not holds or lock.head ~= '') then
-  dequeue(member)
-  update_head(lock)
-end
-
-if holds then
-  -- The source of a migration refuses new keys. The next grant then writes the tombstone.
-  local stored = redis.pcall('SET', tombstone(me), 'done', 'PX', keep)
-  if type(stored) == 'table' and stored.ok then
-    lock.channel = BURIED
+return serve(function(kind)
+  local lock = load()
+  local shared = readers and readers.hold(lock)
+  local holds = lock.held and lock.id == me or shared and readers.ends(me) > now
+  if readers and not holds and redis.call('ZSCORE', order, readers.member()) then
+    member = readers.member()
   end
-  lock.ends, lock.since, lock.label = 0, now, ''
-  save(lock)
-  publish('wake', lock.head)
-  return reply('ok')
-end
+  local late = kind == 'late' or kind == 'withdraw'
+  local keep = millis(late and LATE_TOMBSTONE_TTL or TOMBSTONE_TTL)
+  -- A full server stores a tombstone only in exchange for a grant or a place in the queue.
+  local may_bury = not full or holds or redis.call('ZSCORE', order, member)
 
-local done = kind == 'withdraw' or lock.id == me and lock.ends == 0
-local outcome = redis.call('GET', tombstone(me))
-if not outcome or outcome == 'expired' then
-  redis.call('SET', tombstone(me), done and 'done' or 'lost', 'PX', keep)
-elseif late then
-  redis.call('PEXPIRE', tombstone(me), keep)
-end
-if not lock.held then
-  publish('wake', lock.head) -- the last wake-up may have gone to this request
-end
-return reply((done or outcome == 'done') and 'ok' or 'lost')
+  if full then
+    ignore_maxmemory()
+  end
+  if kind ~= 'plain' and (not holds or lock.head ~= '') then
+    dequeue(member)
+    update_head(lock)
+  end
+
+  if holds and shared then
+    readers.drop(lock, readers.by_id(me), 'done', keep)
+    return reply('ok')
+  elseif holds then
+    -- The source of a migration refuses new keys. The next grant then writes the tombstone.
+    local stored = redis.pcall('SET', tombstone(me), 'done', 'PX', keep)
+    if type(stored) == 'table' and stored.ok then
+      lock.channel = BURIED
+    end
+    lock.ends, lock.since, lock.label = 0, now, ''
+    save(lock)
+    publish('wake', lock.head)
+    return reply('ok')
+  end
+
+  local done = kind == 'withdraw' or lock.id == me and lock.ends == 0
+  local outcome = redis.call('GET', tombstone(me))
+  if not outcome and not may_bury then
+    return reply(kind == 'withdraw' and 'full' or done and 'ok' or 'lost')
+  elseif not outcome or outcome == 'expired' then
+    redis.call('SET', tombstone(me), done and 'done' or 'lost', 'PX', keep)
+  elseif late then
+    redis.call('PEXPIRE', tombstone(me), keep)
+  end
+  if not lock.held then
+    publish('wake', lock.head) -- the last wake-up may have gone to this request
+  elseif shared and lock.head ~= '' then
+    readers.wake() -- this request may have held them back
+  end
+  return reply((done or outcome == 'done') and 'ok' or 'lost')
+end)

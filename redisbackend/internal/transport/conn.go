@@ -1,0 +1,164 @@
+package transport
+
+import (
+	"context"
+	"errors"
+	"net"
+	"sync/atomic"
+	"time"
+
+	"github.com/redis/go-redis/v9"
+	"github.com/redis/go-redis/v9/maintnotifications"
+
+	"github.com/locker/locker"
+	"github.com/locker/locker/internal/backend"
+)
+
+// conn is a go-redis client on one socket, or the application's client.
+//
+// The Node dials the socket itself and never lets go-redis replace it. So every connection has
+// passed Config.Check, Close can interrupt it, and a server is used as soon as it is back: after
+// failed dials, go-redis would log to stderr and dial only once a second.
+type conn struct {
+	node   *Node
+	client redis.UniversalClient
+	closer func()       // nil for the application's client
+	dials  atomic.Int32 // by go-redis
+}
+
+// spent reports whether go-redis has asked for another socket, because this one was closed or too
+// old. It has then not sent the request.
+func (c *conn) spent() bool { return c.dials.Load() > 1 }
+
+func (c *conn) close() {
+	if c.closer != nil {
+		c.closer()
+	}
+}
+
+// connect returns a connection that is ready for requests. No caller's context limits it.
+func (n *Node) connect() (link, error) {
+	if n.borrowed != nil {
+		return &conn{node: n, client: n.borrowed}, nil
+	}
+	ctx, cancel := context.WithTimeout(n.gate.Context(), n.connectTimeout())
+	defer cancel()
+	c, client, err := n.dial(ctx)
+	if err != nil {
+		return nil, err
+	}
+	if n.cfg.Check != nil {
+		err = n.cfg.Check(ctx, client)
+	} else {
+		err = client.Ping(ctx).Err()
+	}
+	if err != nil {
+		c.close()
+		return nil, n.explain(err)
+	}
+	return c, nil
+}
+
+// dial keeps the address and the credentials of the configuration, and turns off retries and the
+// features that share state between clients.
+func (n *Node) dial(ctx context.Context) (*conn, *redis.Client, error) {
+	opts := n.cfg.Redis
+	socket, err := dialSocket(ctx, &opts)
+	if err != nil {
+		if err = n.explain(err); !isTLSFailure(err) {
+			err = backend.Unavailable(err)
+		}
+		return nil, nil, err
+	}
+	c := &conn{node: n}
+	opts.Dialer = func(context.Context, string, string) (net.Conn, error) {
+		if c.dials.Add(1) > 1 {
+			_ = socket.Close()
+		}
+		return socket, nil
+	}
+	opts.PoolSize, opts.MinIdleConns, opts.PipelinePoolSize = 1, 0, -1
+	opts.MaxRetries, opts.DialerRetries = -1, 1
+	opts.ContextTimeoutEnabled, opts.ReadTimeout, opts.WriteTimeout = true, -1, -1
+	opts.Protocol, opts.DisableIdentity, opts.PushNotificationProcessor = 2, true, nil
+	opts.MaintNotificationsConfig = &maintnotifications.Config{Mode: maintnotifications.ModeDisabled}
+	opts.ClientSideCache, opts.ClientSideCacheConfig = nil, nil
+	newClient := n.cfg.NewClient
+	if newClient == nil {
+		newClient = redis.NewClient
+	}
+	client := newClient(&opts)
+	stop := context.AfterFunc(n.gate.Context(), func() { _ = socket.Close() })
+	c.client, c.closer = client, func() {
+		stop()
+		_, _ = socket.Close(), client.Close() // whichever comes second fails
+	}
+	return c, client, nil
+}
+
+func dialSocket(ctx context.Context, opts *redis.Options) (net.Conn, error) {
+	ctx, cancel := context.WithTimeout(ctx, opts.DialTimeout)
+	defer cancel()
+	if opts.Network == "" {
+		opts.Network = "tcp"
+	}
+	if opts.Dialer == nil {
+		opts.Dialer = redis.NewDialer(opts)
+	}
+	return opts.Dialer(ctx, opts.Network, opts.Addr)
+}
+
+// Subscription is a subscription on a connection of its own.
+type Subscription struct {
+	*redis.PubSub
+	conn *conn
+}
+
+// Close ends the subscription.
+func (s Subscription) Close() {
+	s.conn.close()
+	_ = s.PubSub.Close()
+}
+
+// Subscribe requests a subscription. The server's reply is the first message.
+func (n *Node) Subscribe(ctx context.Context, channel string) (_ Subscription, err error) {
+	ctx, cancel := n.limit(ctx, n.connectTimeout())
+	defer cancel()
+	c := &conn{client: n.borrowed}
+	if n.borrowed == nil {
+		if c, _, err = n.dial(ctx); err != nil {
+			return Subscription{}, err
+		}
+	}
+	defer context.AfterFunc(ctx, c.close)() // interrupts the handshake
+	s := Subscription{c.client.Subscribe(ctx), c}
+	if err := s.Subscribe(ctx, channel); err != nil {
+		s.Close()
+		return Subscription{}, n.explain(err)
+	}
+	return s, nil
+}
+
+// limit returns a context that also ends after timeout or with the Node.
+func (n *Node) limit(ctx context.Context, timeout time.Duration) (context.Context, context.CancelFunc) {
+	ctx, cancel := context.WithTimeout(ctx, timeout)
+	stop := context.AfterFunc(n.gate.Context(), cancel)
+	return ctx, func() {
+		stop()
+		cancel()
+	}
+}
+
+func (n *Node) explain(err error) error {
+	switch {
+	case err == nil:
+		return nil
+	case n.gate.Context().Err() != nil:
+		return errClosed
+	case errors.Is(err, redis.ErrClosed):
+		return locker.ErrClosed // the application has closed its client
+	case isTimeout(err):
+		return ErrTimeout // must not match the caller's context error
+	}
+	return Explain(err)
+}

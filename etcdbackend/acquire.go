@@ -1,6 +1,7 @@
 package etcdbackend
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"time"
@@ -8,12 +9,13 @@ import (
 	"github.com/locker/locker"
 	"github.com/locker/locker/etcdbackend/internal/lease"
 	"github.com/locker/locker/etcdbackend/internal/queue"
+	"github.com/locker/locker/internal/backend"
 )
 
 // Acquire implements [locker.Locker].
 func (b *Backend) Acquire(ctx context.Context, req locker.Request) (held locker.Lease, err error) {
 	if err := req.Validate(); err != nil {
-		return held, wrap(ctx, "acquire", req.Key, err)
+		return held, wrap(ctx, "acquire", req.Key, backend.Refused(err))
 	}
 	err = b.do(ctx, "acquire", req.Key, func(ctx context.Context) error {
 		r, err := b.requests.open(b, req)
@@ -34,12 +36,14 @@ func (b *Backend) Acquire(ctx context.Context, req locker.Request) (held locker.
 
 // acquire brings r to stateHeld. It resumes where an earlier call with the same ID has stopped.
 func (b *Backend) acquire(ctx context.Context, r *request, noWait bool) error {
-	if err := r.lock(ctx); err != nil {
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	if err := r.lock(ctx, cancel); err != nil {
 		return err
 	}
 	defer r.unlock()
 	switch {
-	case r.wanted.Err() != nil || r.state > stateHeld:
+	case r.givenUp.Load() || r.state > stateHeld:
 		return errWithdrawn
 	case r.ended.Load():
 		return queue.ErrGone
@@ -49,22 +53,27 @@ func (b *Backend) acquire(ctx context.Context, r *request, noWait bool) error {
 	if r.Lost != nil {
 		b.noticesOnce.Do(func() { b.gate.Go(b.watchNotices) })
 	}
-	ctx, cancel := context.WithCancel(ctx)
-	defer cancel()
-	defer context.AfterFunc(r.wanted, cancel)()
-
 	err := b.contend(ctx, r, noWait)
-	if r.wanted.Err() != nil {
+	switch {
+	case r.givenUp.Load():
 		return errWithdrawn
-	}
-	if err == nil {
+	case err == nil:
 		r.state = stateHeld
+	case r.ticket == nil || !r.ticket.JoinSent() && !r.rejoined:
+		if r.lease != nil {
+			b.leases.Put(r.lease)
+		}
+		b.requests.finish(r, stateReleased)
+		return backend.Refused(err)
 	}
 	return err
 }
 
-// contend joins the lock's queue and, unless noWait is set, waits until r is first.
+// contend joins the lock's queue and, unless noWait is set, waits until r is granted.
 func (b *Backend) contend(ctx context.Context, r *request, noWait bool) error {
+	if err := b.conn.Mixed(); err != nil {
+		return err
+	}
 	ttl := max((r.TTL + time.Second - 1).Truncate(time.Second), b.minTTL)
 	if r.lease == nil {
 		l, err := b.leases.Get(ctx, ttl)
@@ -77,22 +86,22 @@ func (b *Backend) contend(ctx context.Context, r *request, noWait bool) error {
 	if errors.Is(err, queue.ErrGone) { // a reused lease may have ended unnoticed
 		pos, err = b.rejoin(ctx, r, noWait)
 	}
-	if err != nil || pos.First() {
-		return err
+	if err == nil && !pos.Granted() && !noWait {
+		err = b.wait(ctx, r, pos)
 	}
-	if !noWait {
-		return b.wait(ctx, r, pos)
+	if err != nil || pos.Granted() || !noWait {
+		return cmp.Or(err, b.conn.Mixed())
 	}
 	if err := b.recycle(ctx, r); err != nil {
 		return err
 	}
-	return &locker.HeldError{Key: r.Key, Holder: pos.Holder}
+	return &locker.HeldError{Key: r.Key, Holder: pos.Holder.Holder}
 }
 
 // assign gives r a lease and the ticket that goes with it.
 func (b *Backend) assign(r *request, l *lease.Lease) {
 	r.lease = l
-	r.ticket = b.queues.NewTicket(r.Key, l.ID, queue.Value{ID: r.ID, Holder: r.Holder, Owner: b.id})
+	r.ticket = b.queues.NewTicket(r.Key, r.Shared, l.ID, queue.Value{ID: r.ID, Holder: r.Holder, Owner: b.id})
 }
 
 // join adds r to the queue and, in the same round trip, restores a reused lease's full TTL.
@@ -100,9 +109,9 @@ func (b *Backend) join(ctx context.Context, r *request, noWait bool) (queue.Posi
 	if r.lease.Fresh() {
 		return b.queues.Join(ctx, r.ticket, noWait)
 	}
-	renewal := b.leases.Renew(ctx, r.lease)
+	renewal := b.leases.Refresh(ctx, r.lease)
 	pos, err := b.queues.Join(ctx, r.ticket, noWait)
-	if err == nil && pos.First() {
+	if err == nil && pos.Granted() {
 		err = b.confirm(ctx, r, renewal, pos.Term)
 	}
 	return pos, err
@@ -112,9 +121,13 @@ func (b *Backend) join(ctx context.Context, r *request, noWait bool) (queue.Posi
 func (b *Backend) rejoin(ctx context.Context, r *request, noWait bool) (queue.Position, error) {
 	l, err := b.leases.Grant(ctx, r.lease.TTL)
 	if err != nil {
+		if !r.ticket.JoinSent() { // the request ends here, and its lease must not be reused
+			b.leases.Discard(r.lease)
+		}
 		return queue.Position{}, err
 	}
 	b.leases.Discard(r.lease)
 	b.assign(r, l)
+	r.rejoined = true
 	return b.join(ctx, r, noWait)
 }

@@ -17,6 +17,7 @@ import (
 	"google.golang.org/grpc"
 
 	"github.com/locker/locker"
+	"github.com/locker/locker/internal/servertest"
 )
 
 func TestStoredFormat(t *testing.T) {
@@ -102,7 +103,7 @@ func TestJoinReplyLost(t *testing.T) {
 		t.Fatalf("the wait ended while the lock was held: %v", <-done)
 	}
 	must(t, b.Release(t.Context(), lease))
-	must(t, receive(t, done))
+	must(t, servertest.Receive(t, done))
 }
 
 func TestIdleLeaseRevoked(t *testing.T) {
@@ -138,7 +139,7 @@ func TestIdleLeaseEndsBetweenJoinAndKeepalive(t *testing.T) {
 	f.clock.suspend(time.Second)
 	on.Store(true)
 	lease := acquire(t, b, try("k"))
-	receive(t, revoked)
+	servertest.Receive(t, revoked)
 	must(t, errOf(b.Extend(t.Context(), lease)))
 }
 

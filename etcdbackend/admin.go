@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"iter"
+	"slices"
 	"strings"
 	"time"
 
@@ -16,9 +17,10 @@ import (
 // Inspect implements [locker.Inspector]. Remaining is rounded down to whole seconds.
 func (b *Backend) Inspect(ctx context.Context, key string) (h locker.Holding, err error) {
 	err = b.do(ctx, "inspect", key, func(ctx context.Context) error {
-		holder, waiters, err := b.queues.Holder(ctx, key)
-		if h = holding(holder, waiters); h.Token != 0 {
-			h.Remaining, err = b.leases.Remaining(ctx, holder.Lease)
+		holders, waiters, err := b.queues.Holders(ctx, key)
+		if h.Key = key; len(holders) > 0 {
+			h = holding(holders, waiters)
+			h.Remaining, err = b.leases.Remaining(ctx, holders[0].Lease)
 		}
 		return err
 	})
@@ -28,8 +30,25 @@ func (b *Backend) Inspect(ctx context.Context, key string) (h locker.Holding, er
 	return h, nil
 }
 
-func holding(e queue.Entry, waiters int) locker.Holding {
+// InspectsFor implements [locker.BatchInspector].
+func (b *Backend) InspectsFor(i locker.Inspector) bool { return i == locker.Inspector(b) }
+
+// InspectTokens implements [locker.BatchInspector].
+func (b *Backend) InspectTokens(ctx context.Context, keys []string) (tokens []uint64, err error) {
+	err = b.do(ctx, "inspect", "", func(ctx context.Context) (err error) {
+		tokens, err = b.queues.FirstRevisions(ctx, keys)
+		return err
+	})
+	return tokens, err
+}
+
+// holding describes a lock by the oldest of its holders.
+func holding(holders []queue.Entry, waiters int) locker.Holding {
+	e := holders[0]
 	h := locker.Holding{Key: e.Lock, ID: e.ID, Holder: e.Holder, Token: uint64(e.Revision), Waiters: waiters}
+	if e.Shared {
+		h.Readers = len(holders)
+	}
 	if e.Since != 0 {
 		h.Since = time.UnixMilli(e.Since)
 	}
@@ -39,26 +58,24 @@ func holding(e queue.Entry, waiters int) locker.Holding {
 // List implements [locker.Lister]. It omits Remaining, which would cost a request per lock.
 func (b *Backend) List(ctx context.Context) iter.Seq2[locker.Holding, error] {
 	return func(yield func(locker.Holding, error) bool) {
-		var h locker.Holding // the lock whose entries are being read
+		var entries []queue.Entry // of the lock that is being read
+		flush := func() bool {
+			holders := queue.Holders(entries)
+			waiters := len(entries) - len(holders)
+			entries = entries[:0]
+			return len(holders) == 0 || yield(holding(holders, waiters), nil)
+		}
 		for e, err := range b.entries(ctx) {
-			switch {
-			case err != nil:
+			if err != nil {
 				yield(locker.Holding{}, err)
 				return
-			case e.Lock != h.Key:
-				if h.Token != 0 && !yield(h, nil) {
-					return
-				}
-				h = holding(e, 0)
-			case uint64(e.Revision) < h.Token:
-				h = holding(e, h.Waiters+1)
-			default:
-				h.Waiters++
 			}
+			if len(entries) > 0 && e.Lock != entries[0].Lock && !flush() {
+				return
+			}
+			entries = append(entries, e)
 		}
-		if h.Token != 0 {
-			yield(h, nil)
-		}
+		flush()
 	}
 }
 
@@ -89,15 +106,16 @@ func (b *Backend) entries(ctx context.Context) iter.Seq2[queue.Entry, error] {
 func (b *Backend) Break(ctx context.Context, held locker.Holding) error {
 	return b.do(ctx, "break", held.Key, func(ctx context.Context) error {
 		for {
-			holder, _, err := b.queues.Holder(ctx, held.Key)
+			holders, _, err := b.queues.Holders(ctx, held.Key)
 			if err != nil {
 				return err
 			}
-			if held.Token == 0 || uint64(holder.Revision) != held.Token {
+			i := slices.IndexFunc(holders, func(e queue.Entry) bool { return uint64(e.Revision) == held.Token })
+			if i < 0 {
 				return locker.ErrLost
 			}
 			// Read again after ErrGone: older clients move their entries between leases.
-			if err := b.queues.Break(ctx, holder); !errors.Is(err, queue.ErrGone) {
+			if err := b.queues.Break(ctx, holders[i]); !errors.Is(err, queue.ErrGone) {
 				return err
 			}
 		}

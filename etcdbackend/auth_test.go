@@ -73,8 +73,8 @@ func exercise(t *testing.T, b *etcdbackend.Backend) {
 		must(t, err)
 		must(t, b.Break(t.Context(), holding))
 	}
-	must(t, receive(t, done))
-	if reason := receive(t, lost); reason != locker.ReasonTaken {
+	must(t, servertest.Receive(t, done))
+	if reason := servertest.Receive(t, lost); reason != locker.ReasonTaken {
 		t.Errorf("reason = %v, want %v", reason, locker.ReasonTaken)
 	}
 	wantIs(t, b.Release(t.Context(), lease), locker.ErrLost)
@@ -135,7 +135,7 @@ func TestRestartForgetsTokens(t *testing.T) {
 	must(t, f.server.Restart(t.Context()))
 	cycle(t, b, "other")
 	must(t, b.Release(t.Context(), lease))
-	must(t, receive(t, done))
+	must(t, servertest.Receive(t, done))
 }
 
 func TestCallerMetadataIsNotSent(t *testing.T) {

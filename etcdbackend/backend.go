@@ -31,6 +31,9 @@ var (
 	_ locker.Lister    = (*Backend)(nil)
 	_ locker.Breaker   = (*Backend)(nil)
 	_ locker.Reviewer  = (*Backend)(nil)
+
+	_ locker.BatchExtender  = (*Backend)(nil)
+	_ locker.BatchInspector = (*Backend)(nil)
 )
 
 // DefaultPrefix is the default of [Options].Prefix.
@@ -57,6 +60,7 @@ type Backend struct {
 	closeClient func() error // nil if the client belongs to the caller
 	id          string       // addresses break notices to this Backend
 	minTTL      time.Duration
+	opened      time.Time
 
 	gate     *backend.Gate
 	conn     *rpc.Conn
@@ -73,8 +77,9 @@ type Backend struct {
 // Set the client's DialKeepAliveTime, for example to 10 s, so that it detects dead connections.
 // Do not give it an interceptor that retries writes: a repeated release looks like a lost lock.
 //
-// New fails if no server is reachable, if the user cannot write under the prefix, if the endpoint
-// is etcd's grpc-proxy, or if the client is the in-process client of an embedded server.
+// New fails if no server is reachable, if the endpoints belong to different clusters, if the user
+// cannot write under the prefix, if the endpoint is etcd's grpc-proxy, or if the client is the
+// in-process client of an embedded server.
 func New(ctx context.Context, client *clientv3.Client, opts Options) (*Backend, error) {
 	b, err := newBackend(ctx, client, opts, clock.System())
 	return b, wrap(ctx, "open", "", err)
@@ -92,14 +97,15 @@ func newBackend(ctx context.Context, client *clientv3.Client, opts Options, clk 
 	case strings.ContainsFunc(opts.Prefix, unicode.IsControl):
 		return nil, errors.New("the prefix contains control characters")
 	}
-	gate, conn := backend.NewGate(), rpc.NewConn(client)
+	conn := rpc.NewConn(client)
 	b := &Backend{
 		client:  client,
 		id:      rand.Text()[:16], // 80 bits
-		gate:    gate,
+		opened:  time.Now(),
+		gate:    backend.NewGate(),
 		conn:    conn,
-		leases:  lease.NewPool(pb.NewLeaseClient(client.ActiveConnection()), conn, gate, clk),
-		queues:  queue.NewStore(client, conn, gate, cmp.Or(opts.Prefix, DefaultPrefix)),
+		leases:  lease.NewPool(pb.NewLeaseClient(client.ActiveConnection()), conn, clk),
+		queues:  queue.NewStore(client, conn, cmp.Or(opts.Prefix, DefaultPrefix)),
 		watcher: watch.New(client),
 	}
 	if err := b.checkServer(withoutMetadata(ctx)); err != nil {
@@ -113,13 +119,16 @@ func (b *Backend) checkServer(ctx context.Context) error {
 	if err := b.conn.Connect(ctx); err != nil {
 		return err
 	}
+	if err := b.conn.Survey(ctx); err != nil {
+		return err
+	}
 	var proxyErr, accessErr, leaseErr error
 	var checks sync.WaitGroup
 	checks.Go(func() { proxyErr = b.refuseProxy(ctx) })
 	checks.Go(func() { accessErr = b.queues.Probe(ctx) })
 	checks.Go(func() { b.minTTL, leaseErr = b.leases.MinTTL(ctx) })
 	checks.Wait()
-	return cmp.Or(proxyErr, accessErr, leaseErr)
+	return cmp.Or(proxyErr, accessErr, leaseErr, b.conn.Mixed())
 }
 
 // refuseProxy detects etcd's grpc-proxy in two ways. By default the proxy lists itself as a member
@@ -137,10 +146,11 @@ func (b *Backend) refuseProxy(ctx context.Context) error {
 }
 
 func (b *Backend) members(ctx context.Context) ([]*pb.Member, error) {
-	resp, err := rpc.Do(ctx, b.conn, func(ctx context.Context) (*pb.MemberListResponse, error) {
-		return pb.NewClusterClient(b.client.ActiveConnection()).MemberList(ctx, &pb.MemberListRequest{})
+	r := rpc.Do(ctx, b.conn.Reads, func(ctx context.Context) (*pb.MemberListResponse, error) {
+		resp, err := pb.NewClusterClient(b.client.ActiveConnection()).MemberList(ctx, &pb.MemberListRequest{})
+		return resp, b.conn.Verify(resp.GetHeader(), err)
 	})
-	return resp.GetMembers(), err
+	return r.Reply.GetMembers(), r.Err
 }
 
 // Capabilities implements [locker.Locker].
@@ -156,6 +166,7 @@ func (b *Backend) Capabilities() locker.Capabilities {
 		Fencing:     locker.FencingFailover,
 		ReportsLoss: true,
 		Labels:      true,
+		Shared:      true,
 	}
 }
 
@@ -171,6 +182,7 @@ func (b *Backend) Close() (err error) {
 			}
 		}
 		b.leases.Close()
+		b.conn.Close()
 		if b.closeClient != nil {
 			err = b.closeClient()
 		}
@@ -185,6 +197,11 @@ func (b *Backend) do(ctx context.Context, op, key string, body func(context.Cont
 		defer leave()
 		err = body(inner)
 	}
+	return b.result(ctx, op, key, err)
+}
+
+// result turns err into the error of an exported method.
+func (b *Backend) result(ctx context.Context, op, key string, err error) error {
 	if err != nil && b.gate.Context().Err() != nil {
 		return locker.ErrClosed
 	}

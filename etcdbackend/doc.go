@@ -14,7 +14,8 @@
 // # Guarantees
 //
 // A lock is a key with a lease of its own, and its fencing token is the key's create revision.
-// Both survive crashes, restarts and elections. Waiters are served in order of arrival.
+// Both survive crashes, restarts and elections. Waiters are served in order of arrival. Readers
+// stand in the same queue, and each holds the lock once no writer is ahead of it.
 //
 // TTLs are rounded up to whole seconds and to the server's minimum, which is 2 s by default. An
 // expired lock is freed up to 1.5 s late, or up to one more TTL late after an election.
@@ -24,10 +25,10 @@
 // only the token protects its writes until then. Restoring a snapshot makes tokens go backwards
 // unless the restore bumps the revision.
 //
-// During an outage a request is retried for up to 10 s. The call then fails with an error that
+// During an outage a call is retried for up to 10 s. The call then fails with an error that
 // matches [locker.ErrUnavailable].
 //
-// The [etcd reference] covers server settings, proxies and the stored format.
+// The [etcd reference] covers server settings, proxies and failures.
 //
 // [etcd reference]: https://github.com/locker/locker/blob/main/docs/etcd.md
 package etcdbackend

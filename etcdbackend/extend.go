@@ -1,6 +1,7 @@
 package etcdbackend
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -14,56 +15,109 @@ import (
 // Extend implements [locker.Locker]. It cannot raise the TTL, which etcd fixes at the grant.
 func (b *Backend) Extend(ctx context.Context, held locker.Lease) (extended locker.Lease, err error) {
 	err = b.do(ctx, "extend", held.Key, func(ctx context.Context) error {
-		extended, err = b.extend(ctx, held)
+		r, err := b.extendable(held)
+		if err == nil {
+			extended, err = r.extended(held, b.renewWithRetry(ctx, r))
+		}
 		return err
 	})
 	return extended, err
 }
 
-func (b *Backend) extend(ctx context.Context, held locker.Lease) (locker.Lease, error) {
+// BatchLimit implements [locker.BatchExtender].
+func (b *Backend) BatchLimit(l locker.Locker) int {
+	if l != locker.Locker(b) {
+		return 0
+	}
+	return queue.MaxBatch
+}
+
+// ExtendBatch implements [locker.BatchExtender]. Unlike Extend, it leaves retries to the caller.
+func (b *Backend) ExtendBatch(ctx context.Context, held []locker.Lease) []locker.ExtendResult {
+	results := make([]locker.ExtendResult, len(held))
+	inner, leave, closed := b.gate.Enter(withoutMetadata(ctx))
+	if closed == nil {
+		defer leave()
+		var requests []*request
+		var indexes []int // of the requests in held
+		for i := range held {
+			var r *request
+			if r, results[i].Err = b.extendable(held[i]); results[i].Err == nil {
+				requests, indexes = append(requests, r), append(indexes, i)
+			}
+		}
+		for n, err := range b.renew(inner, requests...) {
+			i := indexes[n]
+			results[i].Lease, results[i].Err = requests[n].extended(held[i], err)
+		}
+	}
+	for i := range results {
+		results[i].Err = b.result(ctx, "extend", held[i].Key, cmp.Or(closed, results[i].Err))
+	}
+	return results
+}
+
+// extendable returns the request behind held, unless renewing it cannot succeed.
+func (b *Backend) extendable(held locker.Lease) (*request, error) {
 	r, err := b.requestOf(held)
 	switch {
 	case err != nil:
-		return locker.Lease{}, err
+		return nil, err
 	case held.TTL > r.lease.TTL:
-		return locker.Lease{}, fmt.Errorf("cannot raise the TTL from %v to %v; acquire the lock with the longer TTL",
+		return nil, fmt.Errorf("cannot raise the TTL from %v to %v; acquire the lock with the longer TTL",
 			r.lease.TTL, held.TTL)
 	case r.ended.Load():
-		return locker.Lease{}, locker.ErrLost
+		return nil, locker.ErrLost
 	}
-	err = b.renew(ctx, r)
+	return r, nil
+}
+
+// extended turns the outcome of a renewal into the result of Extend.
+func (r *request) extended(held locker.Lease, err error) (locker.Lease, error) {
 	switch {
 	case errors.Is(err, queue.ErrGone):
 		r.ended.Store(true)
 		return locker.Lease{}, locker.ErrLost
 	case err != nil:
 		return locker.Lease{}, err
-	case r.wanted.Err() != nil: // an unanswered Release can still free the lock at any moment
+	case r.givenUp.Load(): // an unanswered Release can still free the lock at any moment
 		return locker.Lease{}, errWithdrawn
 	}
 	held.Start, held.TTL = r.lease.Start(), r.lease.TTL
 	return held, nil
 }
 
-// renew sends a keepalive and reads r's entry in one round trip. The read shows that the lock was
-// not revoked, and supplies the term that confirms the keepalive.
-func (b *Backend) renew(ctx context.Context, r *request) error {
-	_, err := rpc.Retry(ctx, b.conn, func(ctx context.Context) (struct{}, error) {
-		renewal := b.leases.Renew(ctx, r.lease)
-		term, err := b.queues.Check(ctx, r.ticket)
-		if err == nil {
-			err = renewal.Confirm(term)
+// renew sends the requests' keepalives and reads their entries in one round trip. A read shows that
+// the lock was not revoked, and supplies the term that confirms the keepalive.
+func (b *Backend) renew(ctx context.Context, requests ...*request) []error {
+	if len(requests) == 0 {
+		return nil
+	}
+	leases, entries := make([]*lease.Lease, len(requests)), make([]*queue.Entry, len(requests))
+	for i, r := range requests {
+		leases[i], entries[i] = r.lease, &r.ticket.Entry
+	}
+	renewal := b.leases.Renew(ctx, leases...)
+	errs := make([]error, len(requests))
+	for i, read := range b.queues.Check(ctx, entries) {
+		if errs[i] = read.Err; read.Err == nil {
+			errs[i] = renewal.Confirm(i, read.Reply)
 		}
-		return struct{}{}, err
-	})
-	return err
+	}
+	return errs
+}
+
+func (b *Backend) renewWithRetry(ctx context.Context, r *request) error {
+	return rpc.Retry(ctx, func(ctx context.Context) rpc.Result[struct{}] {
+		return rpc.Result[struct{}]{Err: b.renew(ctx, r)[0]}
+	}).Err
 }
 
 // confirm completes the renewal that accompanied a grant, and renews again if it does not count.
 func (b *Backend) confirm(ctx context.Context, r *request, renewal *lease.Renewal, term uint64) error {
-	err := renewal.Confirm(term)
-	if errors.Is(err, lease.ErrUnconfirmed) {
-		return b.renew(ctx, r)
+	err := renewal.Confirm(0, term)
+	if errors.Is(err, locker.ErrUnavailable) && ctx.Err() == nil {
+		return b.renewWithRetry(ctx, r)
 	}
 	return err
 }

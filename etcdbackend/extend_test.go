@@ -3,12 +3,15 @@ package etcdbackend_test
 import (
 	"context"
 	"io"
+	"sync"
 	"sync/atomic"
 	"testing"
 	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 
+	"github.com/locker/locker"
 	"github.com/locker/locker/internal/servertest"
 )
 
@@ -47,33 +50,96 @@ func TestKeepaliveStreamHangsAndNextOneFails(t *testing.T) {
 		}
 		return nil
 	}}
-	b := shared(t).dial(keepalives.on("LeaseKeepAlive"))
+	b := shared(t).dialTwice(keepalives.on("LeaseKeepAlive"))
 	lease := acquire(t, b, try("k"))
 	frozen.Store(keepalives.opened.Load())
 	must(t, errOf(b.Extend(within(t, 5*time.Second), lease)))
 }
 
-// With authentication, each new stream costs the server a password check.
-func TestStalledKeepalivesShareNewStreams(t *testing.T) {
-	servertest.Long(t)
+// A follower forwards the keepalives of one stream to the leader one at a time.
+func TestKeepalivesAreSpreadOverBoundedStreams(t *testing.T) {
 	t.Parallel()
 	var on atomic.Bool
-	resumed := make(chan struct{})
-	keepalives := keepaliveTap{send: func(ctx context.Context, _ int32, _ *pb.LeaseKeepAliveRequest) error {
-		if on.Load() {
-			return await(ctx, resumed)
+	var mu sync.Mutex
+	perStream := map[int32]int{}
+	sent := func() (all, most int) {
+		mu.Lock()
+		defer mu.Unlock()
+		for _, n := range perStream {
+			all, most = all+n, max(most, n)
 		}
-		return nil
-	}}
-	b := shared(t).dial(keepalives.on("LeaseKeepAlive"))
-	leases := acquireMany(t, b, 100)
-	on.Store(true)
-	time.AfterFunc(1500*time.Millisecond, func() { close(resumed) })
-	before := keepalives.opened.Load()
-	concurrently(t, len(leases), func(i int) error { return errOf(b.Extend(t.Context(), leases[i])) })
-	if n := keepalives.opened.Load() - before; n > 10 {
-		t.Errorf("%d streams were opened in 1.5 s", n)
+		return all, most
 	}
+	resumed := make(chan struct{})
+	keepalives := keepaliveTap{
+		send: func(_ context.Context, n int32, _ *pb.LeaseKeepAliveRequest) error {
+			mu.Lock()
+			defer mu.Unlock()
+			if on.Load() {
+				perStream[n]++
+			}
+			return nil
+		},
+		recv: func(int32, *pb.LeaseKeepAliveResponse) {
+			if on.Load() {
+				_ = await(t.Context(), resumed)
+			}
+		},
+	}
+	b := shared(t).dial(keepalives.on("LeaseKeepAlive"))
+	leases := acquireMany(t, b, 320)
+	on.Store(true)
+	done := make(chan []locker.ExtendResult, 1)
+	go func() { done <- b.ExtendBatch(t.Context(), leases) }()
+	eventually(t, "the lane is full", func() bool { all, _ := sent(); return all >= 256 })
+	if all, most := sent(); all != 256 || most != 8 {
+		t.Errorf("%d keepalives are in flight, up to %d on one stream; want 256 and 8", all, most)
+	}
+	close(resumed)
+	for _, r := range servertest.Receive(t, done) {
+		must(t, r.Err)
+	}
+	if n := keepalives.opened.Load(); n > 34 {
+		t.Errorf("%d streams were opened, want at most 34", n)
+	}
+}
+
+func TestExtendBatch(t *testing.T) {
+	t.Parallel()
+	f := shared(t)
+	var on, fail atomic.Bool
+	var reads atomic.Int32
+	b := f.dial(intercept(&on, func(ctx context.Context, _ *pb.TxnRequest, send sender) error {
+		if reads.Add(1); fail.Load() {
+			return rpctypes.ErrGRPCNoLeader
+		}
+		return send(ctx)
+	}))
+	if wrapper := struct{ locker.Locker }{b}; b.BatchLimit(wrapper) != 0 {
+		t.Error("a wrapper gets batches")
+	}
+	leases := acquireMany(t, b, b.BatchLimit(b))
+	must(t, errOf(f.admin.Delete(t.Context(), string(f.lastEntry("7").Key))))
+	leases[3].State = nil
+	on.Store(true)
+	start := time.Now()
+	for i, r := range b.ExtendBatch(t.Context(), leases) {
+		switch {
+		case i == 3:
+			wantPermanent(t, r.Err, "another Locker")
+		case i == 7:
+			wantIs(t, r.Err, locker.ErrLost)
+		case r.Err != nil || r.Lease.Token != leases[i].Token || r.Lease.Start.Before(start):
+			t.Errorf("lease %d: got %+v", i, r)
+		}
+	}
+	fail.Store(true)
+	wantUnavailable(t, b.ExtendBatch(t.Context(), leases)[0].Err, "no leader")
+	if n := reads.Load(); n != 2 {
+		t.Errorf("two batches took %d reads", n)
+	}
+	must(t, b.Close())
+	wantIs(t, b.ExtendBatch(t.Context(), leases)[0].Err, locker.ErrClosed)
 }
 
 func TestExtendRefusesBadLeases(t *testing.T) {

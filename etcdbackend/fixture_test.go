@@ -69,6 +69,13 @@ func (f *fixture) client(opts ...grpc.DialOption) *clientv3.Client {
 	return newClient(f.t, clientv3.Config{Endpoints: []string{f.server.Addr}, DialOptions: opts})
 }
 
+// dialTwice is dial with two endpoints, so that the Backend hedges.
+func (f *fixture) dialTwice(opts ...grpc.DialOption) *etcdbackend.Backend {
+	client := f.client(opts...)
+	client.SetEndpoints(f.server.Addr, f.server.Addr)
+	return f.wrap(client)
+}
+
 func (f *fixture) wrap(client *clientv3.Client) *etcdbackend.Backend {
 	b, err := etcdbackend.NewWithClock(f.t.Context(), client, etcdbackend.Options{Prefix: f.prefix}, &f.clock)
 	must(f.t, err)
@@ -146,12 +153,7 @@ func try(key string) locker.Request {
 	return req
 }
 
-func acquire(t *testing.T, b locker.Locker, req locker.Request) locker.Lease {
-	t.Helper()
-	lease, err := b.Acquire(t.Context(), req)
-	must(t, err)
-	return lease
-}
+var acquire = servertest.Acquire
 
 // acquireWatched acquires key and returns a channel that reports its loss.
 func acquireWatched(t *testing.T, b locker.Locker, key string) (locker.Lease, <-chan locker.Reason) {
@@ -162,11 +164,13 @@ func acquireWatched(t *testing.T, b locker.Locker, key string) (locker.Lease, <-
 	return acquire(t, b, req), lost
 }
 
-func acquireMany(t *testing.T, b locker.Locker, n int) (leases []locker.Lease) {
+func acquireMany(t *testing.T, b locker.Locker, n int) []locker.Lease {
 	t.Helper()
-	for i := range n {
-		leases = append(leases, acquire(t, b, try(fmt.Sprint(i))))
-	}
+	leases := make([]locker.Lease, n)
+	concurrently(t, n, func(i int) (err error) {
+		leases[i], err = b.Acquire(t.Context(), try(fmt.Sprint(i)))
+		return err
+	})
 	return leases
 }
 
@@ -213,24 +217,7 @@ func concurrently(t *testing.T, n int, f func(i int) error) {
 	must(t, errors.Join(errs...))
 }
 
-func eventually(t *testing.T, what string, ok func() bool) {
-	t.Helper()
-	for start := time.Now(); !ok(); time.Sleep(5 * time.Millisecond) {
-		if time.Since(start) > eventTimeout {
-			t.Fatalf("timed out waiting until %s", what)
-		}
-	}
-}
-
-func receive[T any](t *testing.T, events <-chan T) (event T) {
-	t.Helper()
-	select {
-	case event = <-events:
-	case <-time.After(eventTimeout):
-		t.Fatal("timed out waiting for an event")
-	}
-	return event
-}
+var eventually = servertest.Eventually
 
 func within(t *testing.T, d time.Duration) context.Context {
 	ctx, cancel := context.WithTimeout(t.Context(), d)
@@ -240,12 +227,7 @@ func within(t *testing.T, d time.Duration) context.Context {
 
 func errOf[T any](_ T, err error) error { return err }
 
-func must(t *testing.T, err error) {
-	t.Helper()
-	if err != nil {
-		t.Fatal(err)
-	}
-}
+var must = servertest.Must
 
 func wantIs(t *testing.T, err, target error) {
 	t.Helper()

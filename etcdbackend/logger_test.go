@@ -44,7 +44,7 @@ func provokeWarnings(t *testing.T) {
 	done := enqueue(t.Context(), t, b, request("k"))
 	must(t, f.server.Crash(t.Context()))
 	must(t, b.Close())
-	wantIs(t, receive(t, done), locker.ErrClosed)
+	wantIs(t, servertest.Receive(t, done), locker.ErrClosed)
 	refusing := refusingAddr(t)
 	for _, rawURL := range []string{"etcd://" + refusing, "etcd://user:s3cret@" + refusing, "etcds://" + f.server.Addr} {
 		wantMessage(t, openError(t, rawURL+"?dial_timeout=200ms"), "check host")

@@ -2,9 +2,9 @@ package etcdbackend_test
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"strings"
-	"sync"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -46,7 +46,7 @@ func TestServerGone(t *testing.T) {
 		return ctx.Err() // the calls must give up by themselves
 	})
 	giveUp()
-	err := receive(t, canceled)
+	err := servertest.Receive(t, canceled)
 	wantUnavailable(t, err, "check hosts and ports")
 	wantIs(t, err, context.Canceled)
 }
@@ -64,34 +64,27 @@ func TestWaitEndsDuringPartition(t *testing.T) {
 	network.Hold()
 	time.Sleep(4 * time.Second)
 	giveUp()
-	wantUnavailable(t, receive(t, canceled), "no reply")
+	wantUnavailable(t, servertest.Receive(t, canceled), "no reply")
 	network.Heal()
-	wantUnavailable(t, receive(t, expired), "lost its place")
+	wantUnavailable(t, servertest.Receive(t, expired), "lost its place")
 }
 
-// Hedged copies that hang too must not use up the budget for further copies.
-func TestManyRequestsHang(t *testing.T) {
+// Every third request goes to a frozen member, whether it is the first copy or a later one.
+func TestFrozenMemberIsBypassed(t *testing.T) {
 	t.Parallel()
-	f := shared(t)
 	var on atomic.Bool
-	var mu sync.Mutex
-	copies := map[string]int{}
-	client := f.client(intercept(&on, func(ctx context.Context, txn *pb.TxnRequest, send sender) error {
-		key := string(txn.Compare[0].Key)
-		mu.Lock()
-		copies[key]++
-		hangs := copies[key] <= 2
-		mu.Unlock()
-		if hangs {
+	var requests atomic.Int32
+	b := shared(t).dialTwice(intercept(&on, func(ctx context.Context, _ *pb.TxnRequest, _ sender) error {
+		if requests.Add(1)%3 == 0 {
 			return hang(ctx)
 		}
-		return send(ctx)
+		return rpctypes.ErrGRPCPermissionDenied // prompt however busy the machine is
 	}))
-	client.SetEndpoints(f.server.Addr, f.server.Addr)
-	b := f.wrap(client)
 	on.Store(true)
-	ctx := within(t, 8*time.Second)
-	concurrently(t, 32, func(i int) error { return errOf(b.Acquire(ctx, try(fmt.Sprint(i)))) })
+	concurrently(t, 100, func(i int) error {
+		wantIs(t, errOf(b.Acquire(t.Context(), try(fmt.Sprint(i)))), rpctypes.ErrPermissionDenied)
+		return nil
+	})
 }
 
 func TestTransientErrorsAreRetried(t *testing.T) {
@@ -124,8 +117,11 @@ func TestFullDatabase(t *testing.T) {
 		return errOf(f.admin.Put(t.Context(), "big", strings.Repeat("x", 100_000))) != nil
 	})
 	wantPermanent(t, openError(t, f.url()), "alarm disarm")
-	for range 2 { // with an idle lease, then without
-		wantPermanent(t, errOf(b.Acquire(t.Context(), request("k"))), "alarm disarm")
+	for _, refused := range []bool{false, true} { // with an idle lease, then without
+		err := errOf(b.Acquire(t.Context(), request("k")))
+		if wantPermanent(t, err, "alarm disarm"); errors.Is(err, locker.ErrRefused) != refused {
+			t.Errorf("%v: want ErrRefused = %t", err, refused)
+		}
 	}
 	wantFinding(t, b, "storage", locker.SeverityWarning, "NOSPACE")
 	must(t, errOf(b.Extend(t.Context(), lease)))

@@ -24,7 +24,7 @@ func (b *Backend) Release(ctx context.Context, held locker.Lease) error {
 func (b *Backend) release(ctx context.Context, r *request) error {
 	b.requests.refuse(r.ID)
 	r.giveUp()
-	if err := r.lock(ctx); err != nil {
+	if err := r.lock(ctx, nil); err != nil {
 		return err
 	}
 	defer r.unlock()
@@ -46,17 +46,19 @@ func (b *Backend) release(ctx context.Context, r *request) error {
 // because the lease outlives a broken lock.
 func (b *Backend) remove(ctx context.Context, r *request) error {
 	removed, err := b.queues.Remove(ctx, r.ticket)
-	if !removed {
-		// After an error, this frees the lock even if the caller does not try again.
+	// After an error, a revocation frees the lock even if the caller does not try again. A lease that
+	// has run out and has no entry needs none.
+	if err != nil || !removed && r.lease.Age() < r.lease.TTL {
 		b.leases.Discard(r.lease)
 	}
 	switch {
 	case err != nil:
+		r.revoking = true
 		return err
 	case removed:
 		r.state = stateRemoved
-	case r.ticket.RemoveRepeated() && r.lease.Age() < r.lease.TTL:
-		r.state = stateRemoved // it cannot have expired yet, so an earlier copy deleted it
+	case (r.revoking || r.ticket.RemoveRepeated()) && r.lease.Age() < r.lease.TTL:
+		r.state = stateRemoved // it cannot have expired yet, so an earlier request deleted it
 	default:
 		b.requests.finish(r, stateLost)
 	}
@@ -83,7 +85,7 @@ func (b *Backend) withdraw(ctx context.Context, id string) error {
 		return nil
 	}
 	r.giveUp()
-	if err := r.lock(ctx); err != nil {
+	if err := r.lock(ctx, nil); err != nil {
 		return err
 	}
 	defer r.unlock()

@@ -70,7 +70,7 @@ func TestDelayedGrantAndJoinAfterWithdrawal(t *testing.T) {
 	wantIs(t, errOf(b.Acquire(acquiring, req)), context.Canceled)
 	withdraw(t, b, req)
 	for range 2 {
-		_ = receive(t, late)(t.Context()) // the server may refuse it
+		_ = servertest.Receive(t, late)(t.Context()) // the server may refuse it
 	}
 	cycle(t, f.open(), "k")
 }
@@ -98,15 +98,20 @@ func TestUnansweredRelease(t *testing.T) {
 	t.Parallel()
 	f := shared(t)
 	var onTxn, onRevoke atomic.Bool
+	releasing, giveUp := context.WithCancel(t.Context())
+	defer giveUp()
 	b := f.dial(
-		intercept(&onTxn, func(ctx context.Context, _ *pb.TxnRequest, _ sender) error { return hang(ctx) }),
+		intercept(&onTxn, func(ctx context.Context, _ *pb.TxnRequest, _ sender) error {
+			giveUp()
+			return hang(ctx)
+		}),
 		intercept(&onRevoke, func(ctx context.Context, _ *pb.LeaseRevokeRequest, _ sender) error { return hang(ctx) }))
 	req := try("k")
 	lease := acquire(t, b, req)
 	id := f.lastEntry("k").Lease
 	onTxn.Store(true)
 	onRevoke.Store(true)
-	wantIs(t, b.Release(within(t, 500*time.Millisecond), lease), context.DeadlineExceeded)
+	wantIs(t, b.Release(releasing, lease), context.Canceled)
 	onTxn.Store(false)
 	wantPermanent(t, errOf(b.Acquire(t.Context(), req)), "already released")
 	wantPermanent(t, errOf(b.Extend(t.Context(), lease)), "already released")
@@ -115,6 +120,48 @@ func TestUnansweredRelease(t *testing.T) {
 	if f.lastEntry("k").Lease == id {
 		t.Error("the next lock has a lease that is being revoked")
 	}
+}
+
+// A failed Release revokes the lease. Its retry must not take the missing entry for a loss.
+func TestReleaseRetriedAfterRevocation(t *testing.T) {
+	t.Parallel()
+	f := shared(t)
+	var on atomic.Bool
+	var tries atomic.Int32
+	releasing, giveUp := context.WithCancel(t.Context())
+	defer giveUp()
+	b := f.dial(intercept(&on, func(context.Context, *pb.TxnRequest, sender) error {
+		if tries.Add(1) == 2 { // Release has seen the first refusal
+			giveUp()
+		}
+		return rpctypes.ErrGRPCRequestTooManyRequests
+	}))
+	lease := acquire(t, b, try("k"))
+	on.Store(true)
+	wantUnavailable(t, b.Release(releasing, lease), "too many requests")
+	on.Store(false)
+	acquire(t, f.open(), request("k"))
+	must(t, b.Release(t.Context(), lease))
+}
+
+func TestExpiredLockIsNotRevoked(t *testing.T) {
+	t.Parallel()
+	f := shared(t)
+	var on atomic.Bool
+	var id int64
+	b := f.dial(intercept(&on, func(ctx context.Context, req *pb.LeaseRevokeRequest, send sender) error {
+		if req.ID == id {
+			t.Error("a lease that had run out was revoked")
+		}
+		return send(ctx)
+	}))
+	lease := acquire(t, b, try("k"))
+	id = f.lastEntry("k").Lease
+	must(t, errOf(f.admin.Revoke(t.Context(), clientv3.LeaseID(id))))
+	f.clock.suspend(lease.TTL)
+	on.Store(true)
+	wantIs(t, b.Release(t.Context(), lease), locker.ErrLost)
+	must(t, b.Close()) // waits for revocations
 }
 
 // The next lock has the same lease, and so the same key.
@@ -162,7 +209,7 @@ func TestCloseLeavesNothing(t *testing.T) {
 	lease := acquire(t, holder, try("k"))
 	done := enqueue(t.Context(), t, waiter, request("k"))
 	must(t, waiter.Close())
-	wantIs(t, receive(t, done), locker.ErrClosed)
+	wantIs(t, servertest.Receive(t, done), locker.ErrClosed)
 	must(t, holder.Break(t.Context(), locker.Holding{Key: "k", Token: lease.Token}))
 	wantIs(t, holder.Release(t.Context(), lease), locker.ErrLost)
 	f.wantClean(holder)

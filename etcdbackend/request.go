@@ -34,41 +34,61 @@ type request struct {
 	locker.Request
 	owner *Backend
 
-	wanted context.Context // canceled by the first Release, whatever its outcome
-	giveUp context.CancelFunc
-	ended  atomic.Bool // the entry is known to be gone
+	givenUp atomic.Bool // set by the first Release, whatever its outcome
+	ended   atomic.Bool // the entry is known to be gone
 
-	// busy is a mutex that Acquire and Release hold throughout. It guards the fields below.
+	// running is a mutex that Acquire and Release hold throughout. It guards the fields below.
 	// Extend reads lease and ticket without it, because they never change after the grant.
-	busy     chan struct{}
-	state    state
+	running  atomic.Pointer[call]
 	lease    *lease.Lease
 	ticket   *queue.Ticket
 	lastUsed time.Time
+	state    state
+	rejoined bool // it had another lease and ticket before
+	revoking bool // a Release has failed, and left it to a revocation to remove the entry
 }
 
-func (r *request) lock(ctx context.Context) error {
-	select {
-	case r.busy <- struct{}{}:
-		return nil
-	case <-ctx.Done():
-		return ctx.Err()
+// call is the Acquire or Release that has locked a request. A held lock has none, which saves memory.
+type call struct {
+	done      chan struct{}
+	interrupt context.CancelFunc // nil for a Release
+}
+
+func (r *request) lock(ctx context.Context, interrupt context.CancelFunc) error {
+	c := &call{make(chan struct{}), interrupt}
+	for !r.running.CompareAndSwap(nil, c) {
+		if other := r.running.Load(); other != nil {
+			select {
+			case <-other.done:
+			case <-ctx.Done():
+				return ctx.Err()
+			}
+		}
 	}
+	return nil
 }
 
 func (r *request) unlock() {
 	r.lastUsed = time.Now()
-	<-r.busy
+	close(r.running.Swap(nil).done)
+}
+
+// giveUp interrupts a running Acquire, and makes later ones fail.
+func (r *request) giveUp() {
+	r.givenUp.Store(true)
+	if c := r.running.Load(); c != nil && c.interrupt != nil {
+		c.interrupt()
+	}
 }
 
 // abandoned reports whether the caller has left r to expire, and it has long done so.
 func (r *request) abandoned() bool {
-	select {
-	case r.busy <- struct{}{}:
-		defer func() { <-r.busy }()
-	default:
+	c := &call{done: make(chan struct{})}
+	if !r.running.CompareAndSwap(nil, c) {
 		return false
 	}
+	defer close(c.done)
+	defer r.running.Store(nil)
 	idle := time.Since(r.lastUsed)
 	if r.lease != nil {
 		idle = min(idle, r.lease.Age()) - r.lease.TTL
@@ -100,8 +120,8 @@ func (t *requestTable) open(owner *Backend, req locker.Request) (*request, error
 		return nil, errWithdrawn
 	}
 	if r := t.live[req.ID]; r != nil {
-		if r.Key != req.Key {
-			return nil, errors.New("the request ID is in use for another key")
+		if r.Key != req.Key || r.Shared != req.Shared {
+			return nil, errors.New("the request ID is in use for another key or mode")
 		}
 		return r, nil
 	}
@@ -112,8 +132,7 @@ func (t *requestTable) open(owner *Backend, req locker.Request) (*request, error
 		maps.DeleteFunc(t.live, func(_ string, r *request) bool { return r.abandoned() })
 		t.sweepAt = 2*len(t.live) + 1000
 	}
-	r := &request{Request: req, owner: owner, busy: make(chan struct{}, 1), lastUsed: time.Now()}
-	r.wanted, r.giveUp = context.WithCancel(context.Background())
+	r := &request{Request: req, owner: owner, lastUsed: time.Now()}
 	t.live[req.ID] = r
 	return r, nil
 }

@@ -20,7 +20,7 @@ func TestSweepDropsOnlyAbandonedRequests(t *testing.T) {
 	open("new")
 	open("abandoned").lastUsed = time.Now().Add(-time.Hour)
 	open("waiting").lastUsed = time.Now().Add(-time.Hour)
-	if err := open("waiting").lock(t.Context()); err != nil {
+	if err := open("waiting").lock(t.Context(), nil); err != nil {
 		t.Fatal(err)
 	}
 	for i := range 3000 {

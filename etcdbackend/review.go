@@ -14,7 +14,7 @@ import (
 )
 
 // Review implements [locker.Reviewer]. It reports on the size of the cluster, on one member's
-// storage and alarms, and on the user's permissions.
+// storage and alarms, on compaction, and on the user's permissions.
 func (b *Backend) Review(ctx context.Context) (findings []locker.Finding, err error) {
 	reviews := []struct {
 		topic string
@@ -22,6 +22,7 @@ func (b *Backend) Review(ctx context.Context) (findings []locker.Finding, err er
 	}{
 		{"replicas", b.reviewMembers},
 		{"storage", b.reviewStorage},
+		{"compaction", b.reviewCompaction},
 		{"permissions", b.reviewPermissions},
 	}
 	err = b.do(ctx, "review", "", func(ctx context.Context) error {
@@ -66,9 +67,11 @@ func (b *Backend) reviewMembers(ctx context.Context) (locker.Finding, error) {
 }
 
 func (b *Backend) reviewStorage(ctx context.Context) (locker.Finding, error) {
-	status, err := rpc.Do(ctx, b.conn, func(ctx context.Context) (*pb.StatusResponse, error) {
-		return pb.NewMaintenanceClient(b.client.ActiveConnection()).Status(ctx, &pb.StatusRequest{})
+	r := rpc.Do(ctx, b.conn.Reads, func(ctx context.Context) (*pb.StatusResponse, error) {
+		resp, err := pb.NewMaintenanceClient(b.client.ActiveConnection()).Status(ctx, &pb.StatusRequest{})
+		return resp, b.conn.Verify(resp.GetHeader(), err)
 	})
+	status, err := r.Reply, r.Err
 	switch {
 	case err != nil:
 		return locker.Finding{}, err
@@ -79,6 +82,35 @@ func (b *Backend) reviewStorage(ctx context.Context) (locker.Finding, error) {
 			"once it is full; set --auto-compaction-retention and defragment"), nil
 	}
 	return locker.Finding{Message: fmt.Sprintf("no alarms; the database uses %.1f MB", float64(status.DbSize)/1e6)}, nil
+}
+
+const (
+	// youngHistory is the number of revisions up to which a store may simply not have compacted yet.
+	youngHistory = 10_000
+	// longHistory is the number of lock revisions that fill about a quarter of the default quota.
+	longHistory = 3_000_000
+)
+
+// reviewCompaction reads at old revisions, because etcd does not report its compaction settings.
+func (b *Backend) reviewCompaction(ctx context.Context) (locker.Finding, error) {
+	const advice = "a full database refuses the writes of all applications; " +
+		"run the servers with --auto-compaction-retention=10m"
+	revision, err := b.queues.Revision(ctx)
+	if err != nil {
+		return locker.Finding{}, err
+	}
+	compacted, err := b.queues.Compacted(ctx, max(1, revision-longHistory))
+	switch {
+	case err != nil:
+		return locker.Finding{}, err
+	case compacted:
+		return locker.Finding{Message: "old revisions are compacted"}, nil
+	case revision < youngHistory:
+		return locker.Finding{Message: "too few revisions to tell; make sure that the servers run " +
+			"with --auto-compaction-retention"}, nil
+	}
+	return warning(fmt.Sprintf("the last %d revisions have not been compacted, and %s",
+		min(revision, longHistory), advice)), nil
 }
 
 func (b *Backend) reviewPermissions(ctx context.Context) (locker.Finding, error) {

@@ -1,24 +1,18 @@
 package etcdbackend_test
 
 import (
-	"strings"
+	"context"
+	"sync/atomic"
 	"testing"
+
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"google.golang.org/grpc"
 
 	"github.com/locker/locker"
 	"github.com/locker/locker/internal/servertest"
 )
 
-func wantFinding(t *testing.T, b locker.Reviewer, topic string, severity locker.Severity, text string) {
-	t.Helper()
-	findings, err := b.Review(t.Context())
-	must(t, err)
-	for _, f := range findings {
-		if f.Topic == topic && f.Severity == severity && strings.Contains(f.Message, text) {
-			return
-		}
-	}
-	t.Errorf("got %v, want %s: %v with %q", findings, topic, severity, text)
-}
+var wantFinding = servertest.WantFinding
 
 func TestReviewOneServer(t *testing.T) {
 	t.Parallel()
@@ -26,6 +20,30 @@ func TestReviewOneServer(t *testing.T) {
 	wantFinding(t, b, "replicas", locker.SeverityWarning, "fewer than 3")
 	wantFinding(t, b, "storage", locker.SeverityOK, "no alarms")
 	wantFinding(t, b, "permissions", locker.SeverityOK, "read and write")
+}
+
+func TestReviewCompaction(t *testing.T) {
+	t.Parallel()
+	f := private(t)
+	var added atomic.Int64 // to the revision that the server reports
+	b := f.dial(grpc.WithChainUnaryInterceptor(func(
+		ctx context.Context, method string, req, reply any,
+		cc *grpc.ClientConn, invoke grpc.UnaryInvoker, opts ...grpc.CallOption,
+	) error {
+		err := invoke(ctx, method, req, reply, cc, opts...)
+		if txn, ok := reply.(*pb.TxnResponse); ok && len(txn.Responses) > 0 {
+			txn.Responses[0].GetResponseRange().Header.Revision += added.Load()
+		}
+		return err
+	}))
+	wantFinding(t, b, "compaction", locker.SeverityOK, "too few revisions")
+	added.Store(10_000)
+	wantFinding(t, b, "compaction", locker.SeverityWarning, "last 10001 revisions have not been compacted")
+	must(t, errOf(f.admin.Put(t.Context(), "k", "")))
+	must(t, errOf(f.admin.Compact(t.Context(), 2)))
+	wantFinding(t, b, "compaction", locker.SeverityOK, "are compacted")
+	added.Store(3_000_000) // compacted once, long ago
+	wantFinding(t, b, "compaction", locker.SeverityWarning, "last 3000000 revisions")
 }
 
 func TestReviewCluster(t *testing.T) {

@@ -34,6 +34,8 @@ func init() {
 
 // open returns a Backend that owns its client.
 func open(ctx context.Context, cfg locker.Config) (locker.Locker, error) {
+	dialer := &rpc.Dialer{Dial: cfg.Dial}
+	cfg.Dial = dialer.DialContext
 	config, err := clientConfig(cfg)
 	if err != nil {
 		return nil, wrap(ctx, "open", "", err)
@@ -52,6 +54,7 @@ func open(ctx context.Context, cfg locker.Config) (locker.Locker, error) {
 		return nil, err
 	}
 	b.closeClient = client.Close
+	b.conn.Supervise(dialer)
 	return b, nil
 }
 
@@ -112,15 +115,11 @@ func clientConfig(cfg locker.Config) (config clientv3.Config, err error) {
 }
 
 func dialOptions(cfg locker.Config, timeout time.Duration) []grpc.DialOption {
-	dial := cfg.Dial
-	if dial == nil {
-		dial = (&net.Dialer{KeepAlive: 30 * time.Second}).DialContext
-	}
 	return []grpc.DialOption{
 		grpc.WithContextDialer(func(ctx context.Context, addr string) (net.Conn, error) {
 			ctx, cancel := context.WithTimeout(ctx, timeout)
 			defer cancel()
-			return dial(ctx, "tcp", addr)
+			return cfg.Dial(ctx, "tcp", addr)
 		}),
 		grpc.WithStaticStreamWindowSize(windowSize),
 		grpc.WithStaticConnWindowSize(windowSize),

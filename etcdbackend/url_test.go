@@ -2,7 +2,7 @@ package etcdbackend_test
 
 import (
 	"context"
-	"fmt"
+	"crypto/x509"
 	"net"
 	"strings"
 	"testing"
@@ -23,11 +23,13 @@ func silentAddr(t *testing.T) string {
 	return listener.Addr().String()
 }
 
-// refusingAddr returns an address that nothing listens on.
+// refusingAddr returns an address that nothing listens on. It is the local end of a connection,
+// which keeps other servers from taking the port.
 func refusingAddr(t *testing.T) string {
-	port, err := servertest.FreePort(t.Context())
+	conn, err := net.Dial("tcp", silentAddr(t))
 	must(t, err)
-	return fmt.Sprint("127.0.0.1:", port)
+	t.Cleanup(func() { _ = conn.Close() })
+	return conn.LocalAddr().String()
 }
 
 func TestBadURLs(t *testing.T) {
@@ -84,9 +86,10 @@ func TestOpenEndsWithItsContext(t *testing.T) {
 func TestOneOfThreeEndpointsWorks(t *testing.T) {
 	t.Parallel()
 	f := private(t)
-	b := open(t, "etcd://"+refusingAddr(t)+","+silentAddr(t)+","+f.server.Addr+"/"+f.prefix)
+	// A request that waited for the silent endpoint would take a minute.
+	b := open(t, "etcd://"+refusingAddr(t)+","+silentAddr(t)+","+f.server.Addr+"/"+f.prefix+"?dial_timeout=1m")
 	for range 10 {
-		ctx := within(t, 2*time.Second)
+		ctx := within(t, 5*time.Second)
 		lease, err := b.Acquire(ctx, try("k"))
 		must(t, err)
 		must(t, b.Release(ctx, lease))
@@ -97,6 +100,8 @@ func TestOneOfThreeEndpointsWorks(t *testing.T) {
 func TestTLS(t *testing.T) {
 	servertest.Long(t)
 	t.Parallel()
+	// With the race detector, loading the roots can use up the time limit of the first handshake.
+	must(t, errOf(x509.SystemCertPool()))
 	server := servertest.Etcd(t, servertest.EtcdOptions{ClientCert: true})
 	cert, key := server.CertFiles()
 	otherCA, _ := servertest.Etcd(t, servertest.EtcdOptions{TLS: true}).CertFiles()

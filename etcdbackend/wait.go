@@ -21,14 +21,18 @@ const ownWatchDelay = time.Second
 type waiter struct {
 	backend *Backend
 	request *request
-	wake    watch.Signal   // the position may have changed
+	moved   watch.Signal   // the position has probably changed
+	unsure  watch.Signal   // a change may have gone unnoticed
 	pos     queue.Position // owned by advance
 	renewed time.Time      // when the last successful keepalive was sent; owned by keepAlive
 }
 
-// wait blocks until r is first in its queue and its lease has a full TTL.
+// wait blocks until r holds the lock and its lease has a full TTL.
 func (b *Backend) wait(ctx context.Context, r *request, pos queue.Position) error {
-	w := &waiter{backend: b, request: r, wake: watch.NewSignal(), pos: pos, renewed: r.lease.Start()}
+	w := &waiter{
+		backend: b, request: r, pos: pos, renewed: r.lease.Start(),
+		moved: watch.NewSignal(), unsure: watch.NewSignal(),
+	}
 	waiting, stop := context.WithCancel(ctx)
 	var keeper sync.WaitGroup
 	var keepErr error
@@ -53,17 +57,15 @@ func (b *Backend) wait(ctx context.Context, r *request, pos queue.Position) erro
 	if err := b.conn.Err(); err != nil {
 		return err
 	}
-	return fmt.Errorf("%w while waiting: %w", ctx.Err(), &locker.HeldError{Key: r.Key, Holder: w.pos.Holder})
+	return fmt.Errorf("%w while waiting: %w", ctx.Err(), &locker.HeldError{Key: r.Key, Holder: w.pos.Holder.Holder})
 }
 
-// advance follows the queue until the waiter is first. It watches only the entry just ahead, so a
-// release wakes one waiter. It also polls once per TTL, because a frozen member's watch is silent.
+// advance follows the queue until the waiter is granted. It watches only the nearest entry that
+// excludes it, so a release wakes one writer, or the readers up to the next writer.
 func (w *waiter) advance(ctx context.Context) error {
-	watcher, ticket := w.backend.watcher, w.request.ticket
-	unwatch := watcher.Deletion(ctx, w.pos.Ahead, w.pos.Revision, w.wake)
+	b, ticket := w.backend, w.request.ticket
+	unwatch := w.watchAhead(ctx)
 	defer func() { unwatch() }()
-	poll := time.NewTicker(w.request.lease.TTL)
-	defer poll.Stop()
 	watchOwn := time.NewTimer(ownWatchDelay)
 	defer watchOwn.Stop()
 	for {
@@ -71,55 +73,78 @@ func (w *waiter) advance(ctx context.Context) error {
 		case <-ctx.Done():
 			return ctx.Err()
 		case <-watchOwn.C: // fires once
-			defer watcher.Deletion(ctx, ticket.Key, w.pos.Revision, w.wake)()
+			defer b.watcher.Deletion(ctx, ticket.Key, w.pos.Revision, w.moved, w.unsure)()
 			continue
-		case <-poll.C:
-		case <-w.wake:
+		case <-w.unsure:
+			if moved, err := b.queues.Moved(ctx, ticket, &w.pos); err != nil {
+				return err
+			} else if !moved {
+				continue
+			}
+		case <-w.moved:
 		}
 		pos, err := w.promote(ctx)
-		if err != nil || pos.First() {
+		if err != nil || pos.Granted() {
 			return err
 		}
-		if pos.Ahead != w.pos.Ahead {
+		ahead := w.pos.Ahead
+		if w.pos = pos; pos.Ahead.Key != ahead.Key {
 			unwatch()
-			unwatch = watcher.Deletion(ctx, pos.Ahead, pos.Revision, w.wake)
+			unwatch = w.watchAhead(ctx)
 		}
-		w.pos = pos
 	}
 }
 
+func (w *waiter) watchAhead(ctx context.Context) (stop func()) {
+	// A read first would add a round trip to the handoff of a briefly held lock. Readers read all the
+	// same, because any number of them can be next.
+	gap := w.unsure
+	if w.pos.Next() && !w.request.Shared {
+		gap = w.moved
+	}
+	return w.backend.watcher.Deletion(ctx, w.pos.Ahead.Key, w.pos.Revision, w.moved, gap)
+}
+
 // promote reads the waiter's position. It renews the lease in the same round trip, in case the
-// waiter is first.
+// waiter is granted.
 func (w *waiter) promote(ctx context.Context) (queue.Position, error) {
 	b, r := w.backend, w.request
-	renewal := b.leases.Renew(ctx, r.lease)
+	renewal := b.leases.Refresh(ctx, r.lease)
 	pos, err := b.queues.Promote(ctx, r.ticket)
-	if err == nil && pos.First() {
+	if err == nil && pos.Granted() {
 		err = b.confirm(ctx, r, renewal, pos.Term)
 	}
 	return pos, err
 }
 
-// keepAlive renews the waiter's lease until ctx ends or an outage outlasts the lease. It returns
-// nil if ctx ends while the server is responding.
+// keepAlive renews the waiter's lease three times per TTL, until ctx ends or an outage outlasts the
+// lease. It returns nil if ctx ends while the server is responding. Once per TTL it has the position
+// checked, because a frozen member's watch is silent.
 func (w *waiter) keepAlive(ctx context.Context) error {
-	l := w.request.lease
-	for sent := w.renewed; rpc.Sleep(ctx, l.TTL/3-time.Since(sent)); {
-		sent = time.Now()
-		reply, err := w.backend.leases.KeepAlive(ctx, l.ID)
+	b, l := w.backend, w.request.lease
+	// All waiters count from the same moment, so that their requests share batches.
+	period := l.TTL / 3
+	sent := w.renewed.Sub(b.opened)
+	for rpc.Sleep(ctx, sent.Truncate(period)+period-time.Since(b.opened)) {
+		previous := sent
+		sent = time.Since(b.opened)
+		found, err := b.leases.KeepAlive(ctx, l.ID)
 		outage := err
 		for errors.Is(err, locker.ErrUnavailable) && ctx.Err() == nil && time.Since(w.renewed) < l.TTL {
-			reply, err = w.backend.leases.KeepAlive(ctx, l.ID)
+			found, err = b.leases.KeepAlive(ctx, l.ID)
 		}
 		switch {
-		case err == nil && reply.Found:
-			w.renewed = sent
+		case err == nil && found:
+			w.renewed = b.opened.Add(sent)
 		case err == nil:
-			w.wake.Set() // the entry decides whether the lease has really ended
+			w.unsure.Set() // the entry decides whether the lease has really ended
 		case ctx.Err() == nil:
 			return err
 		case errors.Is(outage, locker.ErrUnavailable):
 			return outage
+		}
+		if sent/(3*period) != previous/(3*period) {
+			w.unsure.Set()
 		}
 	}
 	return nil

@@ -1,9 +1,11 @@
 package etcdbackend_test
 
 import (
+	"bytes"
 	"context"
 	"errors"
 	"io"
+	"slices"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -32,8 +34,39 @@ func TestBreakBeforeWatchesStart(t *testing.T) {
 	done := enqueue(t.Context(), t, b, request("k"))
 	must(t, f.open().Break(t.Context(), locker.Holding{Key: "k", Token: lease.Token}))
 	close(broken)
-	receive(t, lost)
-	must(t, receive(t, done))
+	servertest.Receive(t, lost)
+	must(t, servertest.Receive(t, done))
+}
+
+func TestIdleWaitersNeitherWriteNorScan(t *testing.T) {
+	t.Parallel()
+	f := shared(t)
+	var on atomic.Bool
+	var polls, costly atomic.Int32
+	var last string
+	b := f.dial(intercept(&on, func(ctx context.Context, txn *pb.TxnRequest, send sender) error {
+		for _, op := range slices.Concat(txn.Success, txn.Failure) {
+			if read := op.GetRequestRange(); read == nil || len(read.RangeEnd) > 0 {
+				costly.Add(1)
+			} else if string(read.Key) == last {
+				polls.Add(1)
+			}
+		}
+		return send(ctx)
+	}))
+	other := f.open()
+	acquire(t, other, try("k"))
+	enqueue(t.Context(), t, other, request("k"))
+	for range 5 {
+		enqueue(t.Context(), t, b, requestFor("k", 3*time.Second))
+	}
+	last = string(f.lastEntry("k").Key)
+	on.Store(true)
+	// The starts of its two watches can each cause a poll too.
+	eventually(t, "the last waiter has polled", func() bool { return polls.Load() >= 3 || costly.Load() > 0 })
+	if n := costly.Load(); n > 0 {
+		t.Errorf("idle waiters sent %d writes and range reads", n)
+	}
 }
 
 func TestSilentWatch(t *testing.T) {
@@ -44,7 +77,7 @@ func TestSilentWatch(t *testing.T) {
 	lease := acquire(t, b, try("k"))
 	done := enqueue(t.Context(), t, b, requestFor("k", 3*time.Second))
 	must(t, b.Release(t.Context(), lease))
-	must(t, receive(t, done))
+	must(t, servertest.Receive(t, done))
 }
 
 func TestWaiterReportsTheHolderNotItsNeighbor(t *testing.T) {
@@ -55,7 +88,16 @@ func TestWaiterReportsTheHolderNotItsNeighbor(t *testing.T) {
 	req.Holder = "first"
 	acquire(t, b, req)
 	enqueue(t.Context(), t, b, request("k"))
-	_, err := b.Acquire(within(t, 900*time.Millisecond), request("k"))
+	neighbor := f.lastEntry("k").Key
+	waiting, giveUp := context.WithTimeout(t.Context(), eventTimeout)
+	defer giveUp()
+	watches := watchTap{send: func(_ context.Context, _ int32, req *pb.WatchRequest) error {
+		if bytes.Equal(req.GetCreateRequest().GetKey(), neighbor) { // the waiter knows its position
+			giveUp()
+		}
+		return nil
+	}}
+	_, err := f.dial(watches.on("Watch")).Acquire(waiting, request("k"))
 	if held, ok := errors.AsType[*locker.HeldError](err); !ok || held.Holder != "first" {
 		t.Errorf("got %v, want a HeldError that names the holder", err)
 	}
@@ -78,7 +120,7 @@ func TestWaiterOnSlowNetwork(t *testing.T) {
 	case <-time.After(5 * time.Second):
 	}
 	must(t, holder.Release(t.Context(), lease))
-	must(t, receive(t, done))
+	must(t, servertest.Receive(t, done))
 }
 
 func TestWaiterLeaseRevoked(t *testing.T) {
@@ -89,7 +131,7 @@ func TestWaiterLeaseRevoked(t *testing.T) {
 	done := enqueue(t.Context(), t, b, requestFor("k", time.Hour))
 	time.Sleep(500 * time.Millisecond) // a request that is still joining would take a new lease
 	must(t, errOf(f.admin.Revoke(t.Context(), clientv3.LeaseID(f.lastEntry("k").Lease))))
-	wantPermanent(t, receive(t, done), "lost its place in the queue")
+	wantPermanent(t, servertest.Receive(t, done), "lost its place in the queue")
 }
 
 // At one keepalive per third of the TTL, the lease would expire after three failures.
@@ -109,7 +151,7 @@ func TestWaiterRetriesFailedKeepalives(t *testing.T) {
 	failures.Store(5)
 	eventually(t, "a keepalive gets through", func() bool { return failures.Load() < 0 })
 	must(t, b.Release(t.Context(), lease))
-	must(t, receive(t, done))
+	must(t, servertest.Receive(t, done))
 }
 
 // After a reconnect, the client library resumes the watch at a revision that is gone.
@@ -127,7 +169,7 @@ func TestWaiterSurvivesCompaction(t *testing.T) {
 		must(t, errOf(f.admin.Compact(t.Context(), put.Header.Revision)))
 		network.Reset()
 		must(t, holder.Release(t.Context(), lease))
-		must(t, receive(t, done))
+		must(t, servertest.Receive(t, done))
 	}
 	f.wantClean(holder, waiter)
 }

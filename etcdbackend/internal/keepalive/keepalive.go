@@ -1,4 +1,4 @@
-// Package keepalive sends single lease keepalives over a shared stream.
+// Package keepalive sends lease keepalives over a pool of streams.
 //
 // The client library has no equivalent. Its KeepAlive hides when a request was sent, which a safe
 // deadline depends on. Its KeepAliveOnce opens a stream per call, and each stream costs a password
@@ -8,20 +8,40 @@ package keepalive
 import (
 	"context"
 	"errors"
-	"sync"
+	"fmt"
+	"io"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
 
 	"github.com/locker/locker"
-	"github.com/locker/locker/internal/backend"
+	"github.com/locker/locker/etcdbackend/internal/rpc"
+)
+
+const (
+	// PerStream is how many keepalives to pass to one Send. A follower forwards those of one stream
+	// to the leader one at a time, so a long pipeline would cost a round trip for each.
+	PerStream = 8
+	// maxIdle is the number of unused streams that a Sender keeps. It covers both lanes.
+	maxIdle = 48
+	// maxOpening limits the streams being opened, and with them the concurrent password checks.
+	maxOpening = 2
+	// maxLearners is how often in a row the balancer may pick a learner before Send gives up.
+	maxLearners = 32
 )
 
 // ErrProxy means that keepalives are answered by etcd's grpc-proxy.
 var ErrProxy = errors.New("etcd grpc-proxy is not supported: it renews leases on its own " +
 	"schedule, so lock deadlines would be unsafe; connect to the members directly, " +
 	"or through etcd gateway or a TCP load balancer")
+
+var (
+	errStreamClosed = fmt.Errorf("%w: keepalive stream closed", locker.ErrUnavailable)
+	errOutOfOrder   = errors.New("keepalive replies arrived out of order; is the endpoint a proxy?")
+)
 
 // Reply is the server's reply to a keepalive.
 type Reply struct {
@@ -31,73 +51,134 @@ type Reply struct {
 	Term uint64
 }
 
-// Sender sends keepalives. It replaces its stream when that fails or stalls, and gRPC then picks
-// the next member.
+// Sender sends keepalives. Each Send has a stream to itself.
 type Sender struct {
-	client pb.LeaseClient
-	gate   *backend.Gate
-
-	mu      sync.Mutex
-	current *stream // nil before the first keepalive
+	lifetime context.Context
+	client   pb.LeaseClient
+	conn     *rpc.Conn
+	idle     chan *stream
+	opening  chan struct{} // semaphore
 }
 
-// NewSender returns a Sender whose streams end when gate closes.
-func NewSender(client pb.LeaseClient, gate *backend.Gate) *Sender {
-	return &Sender{client: client, gate: gate}
+type stream struct {
+	pb.Lease_LeaseKeepAliveClient
+	close context.CancelFunc
 }
 
-// Send renews a lease once.
-func (s *Sender) Send(ctx context.Context, id clientv3.LeaseID) (Reply, error) {
-	reply, err := s.send(ctx, id)
-	if staleToken(err) {
-		// A stream keeps the auth token that it was opened with. The next one logs in again.
-		return s.send(ctx, id)
-	}
-	return reply, err
-}
-
-func staleToken(err error) bool {
-	return errors.Is(err, rpctypes.ErrInvalidAuthToken) ||
-		errors.Is(err, rpctypes.ErrAuthOldRevision) ||
-		errors.Is(err, rpctypes.ErrUserEmpty)
-}
-
-func (s *Sender) send(ctx context.Context, id clientv3.LeaseID) (Reply, error) {
-	c := &call{id: id, done: make(chan struct{})}
-	if err := s.enqueue(c); err != nil {
-		return Reply{}, err
-	}
-	select {
-	case <-c.done:
-		return c.reply, c.err
-	case <-ctx.Done():
-		return Reply{}, ctx.Err()
+// NewSender returns a Sender whose streams end with lifetime.
+func NewSender(lifetime context.Context, client pb.LeaseClient, conn *rpc.Conn) *Sender {
+	return &Sender{
+		lifetime: lifetime, client: client, conn: conn,
+		idle: make(chan *stream, maxIdle), opening: make(chan struct{}, maxOpening),
 	}
 }
 
-func (s *Sender) enqueue(c *call) error {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	if s.current != nil && s.current.offer(c) {
-		return nil
+// Send renews each lease once. It must run as an [rpc.Attempt].
+func (s *Sender) Send(ctx context.Context, ids []clientv3.LeaseID) ([]Reply, error) {
+	if !rpc.CopyOf(ctx).Hedge { // the idle streams may all lead to the frozen member
+		var idle *stream
+		select {
+		case idle = <-s.idle:
+		default:
+			select {
+			case idle = <-s.idle:
+			case s.opening <- struct{}{}:
+				return s.sendOnNew(ctx, ids, func() { <-s.opening })
+			case <-ctx.Done():
+				return nil, ctx.Err()
+			}
+		}
+		replies, err := s.exchange(ctx, idle, ids)
+		if err == nil || ctx.Err() != nil {
+			return replies, err
+		}
+		s.Reset() // the others have probably broken too, or have the same expired auth token
 	}
-	ctx, cancel := context.WithCancel(s.gate.Context())
-	next := &stream{cancel: cancel, wake: make(chan struct{}, 1)}
-	next.offer(c)
-	if !s.gate.Go(func(context.Context) { next.run(ctx, s.client) }) {
+	return s.sendOnNew(ctx, ids, func() {})
+}
+
+// sendOnNew is Send on a new stream. It calls opened once the first login is over.
+func (s *Sender) sendOnNew(ctx context.Context, ids []clientv3.LeaseID, opened func()) (replies []Reply, err error) {
+	for i := range maxLearners {
+		var st *stream
+		if st, err = s.open(ctx); i == 0 {
+			opened()
+		}
+		if err == nil {
+			replies, err = s.exchange(ctx, st, ids)
+		}
+		// The client library takes a unary request past a learner, but not a stream.
+		if !errors.Is(err, rpc.ErrLearner) {
+			break
+		}
+	}
+	return replies, err
+}
+
+func (s *Sender) open(ctx context.Context) (*stream, error) {
+	lifetime, cancel := context.WithCancel(s.lifetime)
+	defer context.AfterFunc(ctx, cancel)()
+	remote, err := s.client.LeaseKeepAlive(clientv3.WithRequireLeader(lifetime))
+	if err != nil {
 		cancel()
-		return locker.ErrClosed
+		return nil, streamError(err)
 	}
-	s.current = next
-	return nil
+	return &stream{remote, cancel}, nil
 }
 
-// RequireTerm stops using the stream if its last reply came from before the given Raft term.
-// Its member may be partitioned from the new leader.
-func (s *Sender) RequireTerm(term uint64) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	if s.current != nil {
-		s.current.requireTerm(term)
+// exchange sends the keepalives and reads their replies. It then keeps st for reuse, or closes it.
+func (s *Sender) exchange(ctx context.Context, st *stream, ids []clientv3.LeaseID) ([]Reply, error) {
+	stop := context.AfterFunc(ctx, st.close)
+	replies, err := s.roundTrip(st, ids, rpc.CopyOf(ctx))
+	if stop() && err == nil {
+		select {
+		case s.idle <- st:
+			return replies, nil
+		default:
+		}
+	}
+	st.close()
+	return replies, streamError(err)
+}
+
+func (s *Sender) roundTrip(st *stream, ids []clientv3.LeaseID, request *rpc.Copy) ([]Reply, error) {
+	for _, id := range ids {
+		if st.Send(&pb.LeaseKeepAliveRequest{ID: int64(id)}) != nil {
+			break // Recv returns the cause
+		}
+	}
+	replies := make([]Reply, len(ids))
+	for i, id := range ids {
+		resp, err := st.Recv()
+		switch err := s.conn.Verify(resp.GetHeader(), err); {
+		case err != nil:
+			return nil, err
+		case resp.TTL < 0: // for an unknown lease, a member replies 0 and the proxy -1
+			return nil, ErrProxy
+		case resp.ID != int64(id):
+			return nil, errOutOfOrder
+		}
+		request.Responding()
+		replies[i] = Reply{Found: resp.TTL > 0, Term: resp.GetHeader().GetRaftTerm()}
+	}
+	return replies, nil
+}
+
+func streamError(err error) error {
+	if errors.Is(err, io.EOF) || status.Code(err) == codes.Canceled {
+		return errStreamClosed
+	}
+	return rpctypes.Error(err)
+}
+
+// Reset closes the idle streams. gRPC picks a member anew for each new one.
+func (s *Sender) Reset() {
+	for {
+		select {
+		case st := <-s.idle:
+			st.close()
+		default:
+			return
+		}
 	}
 }

@@ -24,7 +24,9 @@ type Lease struct {
 
 	reported time.Duration // the TTL in the reply to the grant
 	clock    clock.Clock
+	reused   bool        // it has been in the pool
 	revoked  atomic.Bool // a revocation may have been sent
+	queued   atomic.Bool // it is in the backlog
 
 	mu    sync.Mutex
 	start clock.Reading
@@ -44,8 +46,14 @@ func (l *Lease) Age() time.Duration {
 	return l.clock.Now().Since(l.start.Mono, l.start)
 }
 
-// Fresh reports whether so little of the TTL has passed that a new lock needs no keepalive.
-func (l *Lease) Fresh() bool { return l.Age() < min(l.TTL/100, 200*time.Millisecond) }
+// Fresh reports whether so little of the TTL has passed that a new lock needs no keepalive. A lease
+// that was granted for the lock may be older: a keepalive would add to the load that delayed it.
+func (l *Lease) Fresh() bool {
+	if !l.reused {
+		return l.Age() < l.TTL/10
+	}
+	return l.Age() < min(l.TTL/100, 200*time.Millisecond)
+}
 
 // reusable reports whether the lease has as much time left as that of a lock which is renewed.
 func (l *Lease) reusable() bool { return l.Age() < l.TTL/3 }

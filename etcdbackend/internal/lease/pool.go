@@ -2,48 +2,56 @@ package lease
 
 import (
 	"context"
-	"errors"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
-	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
 
 	"github.com/locker/locker/etcdbackend/internal/keepalive"
 	"github.com/locker/locker/etcdbackend/internal/rpc"
-	"github.com/locker/locker/internal/backend"
 	"github.com/locker/locker/internal/clock"
 )
 
 const (
 	// maxIdle is the number of unused leases that a Pool keeps.
 	maxIdle = 64
-	// closeTimeout is how long Close waits for revocations. Leases that remain expire.
-	closeTimeout = 500 * time.Millisecond
+	// Close waits for revocations for up to closeSteps times closeStep, and stops after a step in
+	// which none has succeeded. Leases that remain expire.
+	closeStep  = 500 * time.Millisecond
+	closeSteps = 4
 )
 
 // Pool hands out leases. It does not renew the idle ones.
 type Pool struct {
-	client     pb.LeaseClient
-	conn       *rpc.Conn
-	keepalives *keepalive.Sender
-	clock      clock.Clock
+	client        pb.LeaseClient
+	conn          *rpc.Conn
+	clock         clock.Clock
+	sender        *keepalive.Sender
+	held, waiting *keepalives
 
-	ctx        context.Context // bounds background grants and revocations, which outlive the gate
-	cancel     context.CancelFunc
-	background sync.WaitGroup
+	ctx         context.Context // bounds streams and background revocations
+	cancel      context.CancelFunc
+	background  sync.WaitGroup
+	backlog     backlog
+	revocations atomic.Int64 // successful ones from the backlog
 
 	mu     sync.Mutex
 	idle   []*Lease // most recently used last
 	closed bool
 }
 
-// NewPool returns an empty Pool whose keepalives stop when gate closes.
-func NewPool(client pb.LeaseClient, conn *rpc.Conn, gate *backend.Gate, clk clock.Clock) *Pool {
-	p := &Pool{client: client, conn: conn, keepalives: keepalive.NewSender(client, gate), clock: clk}
+// NewPool returns an empty Pool.
+func NewPool(client pb.LeaseClient, conn *rpc.Conn, clk clock.Clock) *Pool {
+	p := &Pool{client: client, conn: conn, clock: clk}
 	p.ctx, p.cancel = context.WithCancel(context.Background())
+	p.sender = keepalive.NewSender(p.ctx, client, conn)
+	batcher := func(lane *rpc.Lane) *keepalives {
+		return &keepalives{Lane: lane, Size: keepalive.PerStream, Direct: 4, Window: time.Millisecond, Attempt: p.sender.Send}
+	}
+	p.held, p.waiting = batcher(conn.Renewals), batcher(conn.WaitKeepalives)
 	return p
 }
 
@@ -53,7 +61,7 @@ func (p *Pool) MinTTL(ctx context.Context) (time.Duration, error) {
 	if err != nil {
 		return 0, err
 	}
-	p.Discard(l)
+	p.discard(l, false)
 	return l.reported, nil
 }
 
@@ -76,7 +84,7 @@ func (p *Pool) takeIdle(ttl time.Duration) *Lease {
 		if l.reusable() {
 			return l
 		}
-		p.Discard(l)
+		p.discard(l, false)
 	}
 	return nil
 }
@@ -85,93 +93,74 @@ func (p *Pool) takeIdle(ttl time.Duration) *Lease {
 func (p *Pool) Put(l *Lease) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if p.closed || l.revoked.Load() {
-		p.Discard(l)
+	switch {
+	case p.closed:
 		return
-	}
-	if len(p.idle) == maxIdle {
-		p.Discard(p.idle[0])
+	case l.revoked.Load():
+		p.discard(l, false)
+		return
+	case len(p.idle) == maxIdle:
+		p.discard(p.idle[0], false)
 		p.idle = slices.Delete(p.idle, 0, 1)
 	}
+	l.reused = true
 	p.idle = append(p.idle, l)
 }
 
-// Grant returns a new lease. If ctx ends first, the grant continues and its lease joins the pool,
-// because the server may apply a canceled grant and that lease could not be revoked.
+// Grant returns a new lease. One that is granted after ctx has ended joins the pool.
 func (p *Pool) Grant(ctx context.Context, ttl time.Duration) (*Lease, error) {
-	return rpc.Do(ctx, p.conn, func(ctx context.Context) (*Lease, error) {
-		results := make(chan grantResult)
-		p.background.Go(func() {
-			l, err := p.grant(ttl)
-			select {
-			case results <- grantResult{l, err}:
-			case <-ctx.Done():
-				if err == nil {
-					p.Put(l)
-				}
-			}
-		})
-		select {
-		case r := <-results:
-			return r.lease, r.err
-		case <-ctx.Done():
-			return nil, ctx.Err()
+	var granted atomic.Pointer[Lease] // the first lease, or a placeholder once Grant has returned
+	err := rpc.Do(ctx, p.conn.Grants, func(ctx context.Context) (struct{}, error) {
+		l, err := p.grant(ctx, ttl)
+		if err == nil && !granted.CompareAndSwap(nil, l) {
+			p.Put(l)
 		}
-	})
-}
-
-type grantResult struct {
-	lease *Lease
-	err   error
+		return struct{}{}, err
+	}).Err
+	if l := granted.Swap(new(Lease)); l != nil {
+		return l, nil
+	}
+	return nil, err
 }
 
 // grant sends one grant. The server picks the ID, so a delayed copy cannot revive a revoked lease.
 // If the reply is lost, an empty lease is left to expire.
-func (p *Pool) grant(ttl time.Duration) (*Lease, error) {
-	ctx, cancel := context.WithTimeout(p.ctx, 2*rpc.Timeout) // the caller times out first
-	defer cancel()
+func (p *Pool) grant(ctx context.Context, ttl time.Duration) (*Lease, error) {
 	l := &Lease{TTL: ttl, clock: p.clock, start: p.clock.Now()}
 	resp, err := p.client.LeaseGrant(ctx, &pb.LeaseGrantRequest{TTL: int64(ttl / time.Second)})
-	if err != nil {
+	if err := p.conn.Verify(resp.GetHeader(), err); err != nil {
 		return nil, err
 	}
 	l.ID, l.reported = clientv3.LeaseID(resp.ID), time.Duration(resp.TTL)*time.Second
 	return l, nil
 }
 
-// Revoke ends l. When it returns nil, the lease's keys are gone and no write can attach another.
-func (p *Pool) Revoke(ctx context.Context, l *Lease) error {
-	l.revoked.Store(true)
-	_, err := rpc.Do(ctx, p.conn, func(ctx context.Context) (*pb.LeaseRevokeResponse, error) {
-		return p.client.LeaseRevoke(ctx, &pb.LeaseRevokeRequest{ID: int64(l.ID)})
-	})
-	if errors.Is(err, rpctypes.ErrLeaseNotFound) {
-		return nil
-	}
-	return err
-}
-
-// Discard revokes l in the background. If that fails, the lease expires.
-func (p *Pool) Discard(l *Lease) {
-	l.revoked.Store(true)
-	p.background.Go(func() { _ = p.Revoke(p.ctx, l) })
-}
-
 // Remaining returns the whole seconds that any client's lease has left.
 func (p *Pool) Remaining(ctx context.Context, id clientv3.LeaseID) (time.Duration, error) {
-	resp, err := rpc.Do(ctx, p.conn, func(ctx context.Context) (*pb.LeaseTimeToLiveResponse, error) {
-		return p.client.LeaseTimeToLive(ctx, &pb.LeaseTimeToLiveRequest{ID: int64(id)})
+	r := rpc.Do(ctx, p.conn.Reads, func(ctx context.Context) (*pb.LeaseTimeToLiveResponse, error) {
+		resp, err := p.client.LeaseTimeToLive(ctx, &pb.LeaseTimeToLiveRequest{ID: int64(id)})
+		return resp, p.conn.Verify(resp.GetHeader(), err)
 	})
-	return time.Duration(max(resp.GetTTL(), 0)) * time.Second, err
+	return time.Duration(max(r.Reply.GetTTL(), 0)) * time.Second, r.Err
 }
 
 // Close revokes the idle leases and waits for background work. All other calls must have returned.
 func (p *Pool) Close() {
+	var limiter sync.WaitGroup
+	defer limiter.Wait()
 	defer p.cancel()
-	defer time.AfterFunc(closeTimeout, p.cancel).Stop()
+	limiter.Go(func() {
+		defer p.cancel()
+		for range closeSteps {
+			if before := p.revocations.Load(); !rpc.Sleep(p.ctx, closeStep) || p.revocations.Load() == before {
+				return
+			}
+		}
+	})
+	p.conn.Grants.Drain(p.ctx)
 	p.mu.Lock()
 	for _, l := range p.idle {
-		p.Discard(l)
+		p.discard(l, false)
 	}
 	p.idle, p.closed = nil, true
 	p.mu.Unlock()

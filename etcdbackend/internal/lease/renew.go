@@ -12,53 +12,68 @@ import (
 	"github.com/locker/locker/internal/clock"
 )
 
-// ErrUnconfirmed means that a keepalive was answered but does not count. Another one may.
-var ErrUnconfirmed = fmt.Errorf("%w: the leader did not confirm the renewal", locker.ErrUnavailable)
+// errUnconfirmed means that a keepalive was answered but does not count. Another one may.
+var errUnconfirmed = fmt.Errorf("%w: the leader did not confirm the renewal", locker.ErrUnavailable)
 
-// KeepAlive renews a lease on the server. It does not advance Start; see [Pool.Renew].
-func (p *Pool) KeepAlive(ctx context.Context, id clientv3.LeaseID) (keepalive.Reply, error) {
-	// Hedge even with one endpoint: one slow keepalive blocks all that follow it on the stream.
-	return rpc.Retry(ctx, p.conn, rpc.Hedge(p.conn, func(ctx context.Context) (keepalive.Reply, error) {
-		return p.keepalives.Send(ctx, id)
-	}))
+type keepalives = rpc.Batcher[clientv3.LeaseID, keepalive.Reply]
+
+// KeepAlive renews a waiter's lease, and retries through short outages. It does not advance Start.
+func (p *Pool) KeepAlive(ctx context.Context, id clientv3.LeaseID) (found bool, err error) {
+	r := rpc.Retry(ctx, func(ctx context.Context) rpc.Result[keepalive.Reply] { return p.waiting.Do(ctx, id)[0] })
+	return r.Reply.Found, r.Err
 }
 
-// Renewal is a keepalive that has yet to be confirmed.
+// Renewal is a set of keepalives that have yet to be confirmed.
 type Renewal struct {
-	pool  *Pool
-	lease *Lease
-	start clock.Reading
-	done  chan struct{} // closed after reply and err are set
-	reply keepalive.Reply
-	err   error
+	pool    *Pool
+	leases  []*Lease
+	start   clock.Reading
+	done    chan struct{} // closed after results is set
+	results []rpc.Result[keepalive.Reply]
 }
 
-// Renew starts a keepalive, so that it shares a round trip with the request that confirms it.
-func (p *Pool) Renew(ctx context.Context, l *Lease) *Renewal {
-	r := &Renewal{pool: p, lease: l, start: p.clock.Now(), done: make(chan struct{})}
+// Renew starts a keepalive for each held lock's lease, so that they share a round trip with the
+// request that confirms them. It does not retry.
+func (p *Pool) Renew(ctx context.Context, leases ...*Lease) *Renewal {
+	return p.renew(ctx, p.held, leases)
+}
+
+// Refresh is Renew for a request that is not granted yet. It cannot delay held locks.
+func (p *Pool) Refresh(ctx context.Context, l *Lease) *Renewal {
+	return p.renew(ctx, p.waiting, []*Lease{l})
+}
+
+func (p *Pool) renew(ctx context.Context, via *keepalives, leases []*Lease) *Renewal {
+	r := &Renewal{pool: p, leases: leases, start: p.clock.Now(), done: make(chan struct{})}
+	ids := make([]clientv3.LeaseID, len(leases))
+	for i, l := range leases {
+		ids[i] = l.ID
+	}
 	p.background.Go(func() {
 		defer close(r.done)
-		r.reply, r.err = p.KeepAlive(ctx, l.ID)
+		r.results = via.Do(ctx, ids...)
 	})
 	return r
 }
 
-// Confirm waits for the keepalive and advances the lease's Start. The term must come from the reply
-// to a write or linearizable read that was sent after Renew returned.
+// Confirm waits for the keepalives and advances the Start of the ith lease. The term must come from
+// the reply to a write or linearizable read that was sent after the Renewal started.
 //
 // A keepalive does not go through Raft, so a deposed leader can acknowledge one that its successor
 // never sees. The other request needs a majority. If both replies carry the same term, no later
 // leader had taken over when the renewal started, and one that takes over afterwards gives every
 // lease its full TTL again.
-func (r *Renewal) Confirm(term uint64) error {
+func (r *Renewal) Confirm(i int, term uint64) error {
 	<-r.done
-	if r.err != nil {
-		return r.err
+	switch result := r.results[i]; {
+	case result.Err != nil:
+		return result.Err
+	case result.Reply.Term < term:
+		r.pool.sender.Reset() // that member may be partitioned from the new leader
+		return errUnconfirmed
+	case !result.Reply.Found || result.Reply.Term != term:
+		return errUnconfirmed
 	}
-	if !r.reply.Found || r.reply.Term != term {
-		r.pool.keepalives.RequireTerm(term)
-		return ErrUnconfirmed
-	}
-	r.lease.advance(r.start)
+	r.leases[i].advance(r.start)
 	return nil
 }

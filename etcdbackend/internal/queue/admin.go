@@ -1,14 +1,15 @@
 package queue
 
 import (
+	"cmp"
 	"context"
 	"errors"
+	"slices"
 	"strings"
-	"sync/atomic"
 
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
-
-	"github.com/locker/locker/etcdbackend/internal/rpc"
 )
 
 // pageSize is the number of entries that Page reads.
@@ -20,19 +21,52 @@ func (s *Store) Probe(ctx context.Context) error {
 	key := s.layout.queue("")
 	never := clientv3.Compare(clientv3.CreateRevision(key), "=", -1)
 	read := clientv3.OpGet(key, clientv3.WithPrefix(), clientv3.WithCountOnly())
-	_, err := s.commit(ctx, func(txn clientv3.Txn) clientv3.Txn {
-		return txn.If(never).Then(clientv3.OpPut(key, "")).Else(read)
+	_, _, err := s.commit(ctx, s.conn.Writes, func(txn clientv3.Txn) clientv3.Txn {
+		return txn.If(never).Then(clientv3.OpPut(key, ""), read)
 	})
 	return err
 }
 
-// Holder returns a lock's first entry and the number behind it. For a free lock, Revision is 0.
-func (s *Store) Holder(ctx context.Context, lock string) (holder Entry, waiters int, err error) {
-	resp, err := s.get(ctx, s.layout.queue(lock), clientv3.WithFirstCreate()...)
-	if err != nil || len(resp.Kvs) == 0 {
-		return Entry{Lock: lock}, 0, err
+// Holders returns the entries that hold a lock, oldest first, and the number of waiters.
+func (s *Store) Holders(ctx context.Context, lock string) (holders []Entry, waiters int, err error) {
+	queue := s.layout.queue(lock)
+	resp, err := s.get(ctx, queue, clientv3.WithFirstCreate()...)
+	if err == nil && resp.Count > 1 && s.layout.decode(resp.Kvs[0]).Shared {
+		resp, err = s.get(ctx, queue, inOrder()...)
 	}
-	return s.layout.decode(resp.Kvs[0]), int(resp.Count) - 1, nil
+	if err != nil {
+		return nil, 0, err
+	}
+	holders = Holders(s.layout.decodeAll(resp.Kvs))
+	return holders, int(resp.Count) - len(holders), nil
+}
+
+// FirstRevisions returns the revision of each lock's first entry, or 0 if the lock is free.
+func (s *Store) FirstRevisions(ctx context.Context, locks []string) ([]uint64, error) {
+	reads := make([]clientv3.Op, len(locks))
+	for i, lock := range locks {
+		reads[i] = clientv3.OpGet(s.layout.queue(lock), append(clientv3.WithFirstCreate(), clientv3.WithKeysOnly())...)
+	}
+	resp, _, err := s.commit(ctx, s.conn.Reads, func(txn clientv3.Txn) clientv3.Txn { return txn.Then(reads...) })
+	if err != nil {
+		return nil, err
+	}
+	revisions := make([]uint64, len(locks))
+	for i, read := range resp.Responses {
+		if first := keysRead(read); len(first) > 0 {
+			revisions[i] = uint64(first[0].CreateRevision)
+		}
+	}
+	return revisions, nil
+}
+
+// Holders sorts the entries of one lock, and returns those that hold it.
+func Holders(entries []Entry) []Entry {
+	slices.SortFunc(entries, func(a, b Entry) int { return cmp.Compare(a.Revision, b.Revision) })
+	if writer := slices.IndexFunc(entries, func(e Entry) bool { return !e.Shared }); writer >= 0 {
+		return entries[:max(writer, 1)]
+	}
+	return entries
 }
 
 // Page reads the entries of all locks in key order, so that those of one lock are adjacent.
@@ -43,9 +77,7 @@ func (s *Store) Page(ctx context.Context, cursor string) (entries []Entry, next 
 	if err != nil {
 		return nil, "", err
 	}
-	for _, kv := range resp.Kvs {
-		entries = append(entries, s.layout.decode(kv))
-	}
+	entries = s.layout.decodeAll(resp.Kvs)
 	if resp.More {
 		next = entries[len(entries)-1].Key + "\x00"
 	}
@@ -56,9 +88,7 @@ func (s *Store) Page(ctx context.Context, cursor string) (entries []Entry, next 
 // It returns [ErrGone] if the entry or that lease no longer exists.
 func (s *Store) Break(ctx context.Context, e Entry) error {
 	notice := s.layout.notices(e.Owner) + e.ID
-	var sent atomic.Int32
-	resp, err := s.commit(ctx, func(txn clientv3.Txn) clientv3.Txn {
-		sent.Add(1)
+	resp, copies, err := s.commit(ctx, s.conn.Writes, func(txn clientv3.Txn) clientv3.Txn {
 		return txn.If(e.exists()).
 			Then(clientv3.OpDelete(e.Key), clientv3.OpPut(notice, "", clientv3.WithLease(e.Lease))).
 			Else(clientv3.OpGet(notice))
@@ -66,7 +96,7 @@ func (s *Store) Break(ctx context.Context, e Entry) error {
 	switch {
 	case err != nil || resp.Succeeded:
 		return err
-	case sent.Load() == 1:
+	case copies == 1:
 		return ErrGone
 	case len(keysRead(resp.Responses...)) == 0:
 		return errors.New("the grant has ended, but a reply was lost, so it is unknown whether this call ended it")
@@ -90,8 +120,28 @@ func (s *Store) Notices(ctx context.Context, owner string) (ids []string, err er
 	return ids, nil
 }
 
-func (s *Store) get(ctx context.Context, key string, opts ...clientv3.OpOption) (*clientv3.GetResponse, error) {
-	return rpc.Do(ctx, s.conn, func(ctx context.Context) (*clientv3.GetResponse, error) {
-		return s.kv.Get(ctx, key, opts...)
+// Revision returns the store's current revision.
+func (s *Store) Revision(ctx context.Context) (int64, error) {
+	resp, err := s.get(ctx, s.layout.queue(""), clientv3.WithCountOnly())
+	return resp.GetHeader().GetRevision(), err
+}
+
+// Compacted reports whether the history at a past revision has been discarded.
+func (s *Store) Compacted(ctx context.Context, revision int64) (bool, error) {
+	_, err := s.get(ctx, s.layout.queue(""), clientv3.WithCountOnly(), clientv3.WithRev(revision))
+	if errors.Is(err, rpctypes.ErrCompacted) {
+		return true, nil
+	}
+	return false, err
+}
+
+// get reads in a transaction, because the client library retries a plain read up to 100 times.
+func (s *Store) get(ctx context.Context, key string, opts ...clientv3.OpOption) (*pb.RangeResponse, error) {
+	resp, _, err := s.commit(ctx, s.conn.Reads, func(txn clientv3.Txn) clientv3.Txn {
+		return txn.Then(clientv3.OpGet(key, opts...))
 	})
+	if err != nil {
+		return nil, err
+	}
+	return resp.Responses[0].GetResponseRange(), nil
 }

@@ -1,8 +1,9 @@
-// Package queue defines how locks are stored in etcd, and the transactions on them.
+// Package queue defines how locks and records are stored in etcd, and the transactions on them.
 //
-// A lock is a queue with one key per request. The key with the lowest create revision holds the
-// lock, and that revision is its fencing token. Processes of different releases share queues, so
-// the keys and values must not change.
+// A lock is a queue with one key per request, ordered by create revision. A writer holds the lock
+// when no entry is ahead of it, and a reader when no writer is. The revision is the fencing token.
+// Processes of different releases share queues, so the keys and values must not change. Those that
+// do not know readers take them for writers, and wait for them.
 package queue
 
 import (
@@ -15,8 +16,13 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 )
 
-// separator cannot occur in a lock's name, so no queue is a prefix of another.
-const separator = "\x00"
+const (
+	// separator cannot occur in a lock's name, so no queue is a prefix of another.
+	separator = "\x00"
+	// readerMark precedes the lease ID in a reader's key. It sorts after the hex digits, so a
+	// transaction can test all of a queue's writers without reading its readers.
+	readerMark = "r"
+)
 
 // layout builds the keys under a prefix.
 type layout string
@@ -26,16 +32,51 @@ func (l layout) queue(lock string) string { return string(l) + lock + separator 
 
 // entry returns a request's key. It is named after the lease, not the request, so that names repeat:
 // etcd indexes every deleted key until compaction, and each one slows down reads of its queue.
-func (l layout) entry(lock string, lease clientv3.LeaseID) string {
+func (l layout) entry(lock string, shared bool, lease clientv3.LeaseID) string {
+	if shared {
+		return l.queue(lock) + readerMark + strconv.FormatInt(int64(lease), 16)
+	}
 	return l.queue(lock) + strconv.FormatInt(int64(lease), 16)
+}
+
+// rivals returns the keys of the entries that exclude e: the writers if e is a reader, and otherwise
+// the whole queue.
+func (l layout) rivals(e Entry) span {
+	queue := l.queue(e.Lock)
+	if e.Shared {
+		return span{queue, queue + readerMark}
+	}
+	return span{queue, clientv3.GetPrefixRangeEnd(queue)}
 }
 
 // notices returns the prefix of a backend's break notices. No lock has the empty name.
 func (l layout) notices(owner string) string { return l.queue("") + owner + separator }
 
-// allQueues returns the range that covers every entry and no notice.
+// record returns the two keys of a record. No backend has the empty ID, so they are not notices.
+func (l layout) record(key string) (fence, value string) {
+	base := l.notices("") + key + separator
+	return base + "fence", base + "value"
+}
+
+// allQueues returns the range that covers every entry, and no notice or record.
 func (l layout) allQueues() (from, end string) {
 	return string(l) + "\x01", clientv3.GetPrefixRangeEnd(string(l))
+}
+
+// span is a range of keys.
+type span struct{ from, end string }
+
+func (s span) empty() clientv3.Cmp { return absent(s.from).WithRange(s.end) }
+
+// noneBefore is true if s has keys, and none was created before the given revision.
+func (s span) noneBefore(revision int64) clientv3.Cmp {
+	return clientv3.Compare(clientv3.CreateRevision(s.from), ">", revision-1).WithRange(s.end)
+}
+
+// newest reads the key in s that was created last.
+func (s span) newest(filters ...clientv3.OpOption) clientv3.Op {
+	return clientv3.OpGet(s.from, append(filters, clientv3.WithRange(s.end), clientv3.WithLimit(1),
+		clientv3.WithSort(clientv3.SortByCreateRevision, clientv3.SortDescend))...)
 }
 
 // Value is the JSON value of an entry. Mutual exclusion does not depend on it.
@@ -51,15 +92,25 @@ type Entry struct {
 	Value
 	Lock     string
 	Key      string
+	Shared   bool             // it is a reader
 	Lease    clientv3.LeaseID // in another process's entry, it can differ from the one in Key
 	Revision int64            // the key's create revision, or 0 if it is not known yet
 }
 
 func (l layout) decode(kv *mvccpb.KeyValue) Entry {
 	e := Entry{Key: string(kv.Key), Lease: clientv3.LeaseID(kv.Lease), Revision: kv.CreateRevision}
-	e.Lock, _, _ = strings.Cut(strings.TrimPrefix(e.Key, string(l)), separator)
+	lock, suffix, _ := strings.Cut(strings.TrimPrefix(e.Key, string(l)), separator)
+	e.Lock, e.Shared = lock, strings.HasPrefix(suffix, readerMark)
 	_ = json.Unmarshal(kv.Value, &e.Value) // a foreign value leaves the labels empty
 	return e
+}
+
+func (l layout) decodeAll(kvs []*mvccpb.KeyValue) []Entry {
+	entries := make([]Entry, len(kvs))
+	for i, kv := range kvs {
+		entries[i] = l.decode(kv)
+	}
+	return entries
 }
 
 // put returns the operation that writes e with the current time.

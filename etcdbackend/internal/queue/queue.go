@@ -3,7 +3,7 @@ package queue
 import (
 	"context"
 	"errors"
-	"sync/atomic"
+	"slices"
 	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
@@ -12,81 +12,107 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 
 	"github.com/locker/locker/etcdbackend/internal/rpc"
-	"github.com/locker/locker/internal/backend"
 )
 
 // ErrGone means that an entry or its lease no longer exists.
 var ErrGone = errors.New("the request lost its place in the queue: it expired or was removed")
 
-// Store reads and changes the queues under one prefix. Its methods retry through short outages.
+// MaxBatch is the most operations in a merged transaction. It is half of etcd's default
+// --max-txn-ops, which leaves room for nested operations.
+const MaxBatch = 64
+
+// Store reads and changes the queues under one prefix. Its methods, except Check, retry through
+// short outages.
 type Store struct {
 	kv     clientv3.KV
 	conn   *rpc.Conn
 	layout layout
 
 	// Joins are never batched: two entries created in one revision would both be first.
-	checks, removals rpc.Batcher
+	checks, polls *rpc.Batcher[string, reply] // of keys, which are far smaller than operations
+	removals      *rpc.Batcher[clientv3.Op, reply]
 }
 
-// NewStore returns a Store whose background work ends when gate closes.
-func NewStore(kv clientv3.KV, conn *rpc.Conn, gate *backend.Gate, prefix string) *Store {
-	return &Store{
-		kv: kv, conn: conn, layout: layout(prefix),
-		checks:   rpc.Batcher{KV: kv, Gate: gate, Direct: 1, Window: 20 * time.Millisecond},
-		removals: rpc.Batcher{KV: kv, Gate: gate, Direct: 8, Window: time.Millisecond},
+// reply is the reply to one operation of a merged transaction.
+type reply struct {
+	*pb.ResponseOp
+	term uint64
+}
+
+// NewStore returns a Store for the keys under prefix.
+func NewStore(kv clientv3.KV, conn *rpc.Conn, prefix string) *Store {
+	s := &Store{kv: kv, conn: conn, layout: layout(prefix)}
+	reads := func(lane *rpc.Lane, window time.Duration) *rpc.Batcher[string, reply] {
+		return &rpc.Batcher[string, reply]{Lane: lane, Size: MaxBatch, Direct: 1, Window: window, Attempt: s.mergedReads}
 	}
+	s.checks, s.polls = reads(conn.Checks, 20*time.Millisecond), reads(conn.Reads, 5*time.Millisecond)
+	s.removals = &rpc.Batcher[clientv3.Op, reply]{
+		Lane: conn.Releases, Size: MaxBatch, Direct: 8, Window: time.Millisecond, Attempt: s.merged,
+	}
+	return s
 }
 
 // Ticket is an entry of this process. Only Check may be called on it concurrently.
 type Ticket struct {
 	Entry
-	joins, removals atomic.Int32 // the copies of each write that were sent
+	joins, removals int // the copies of each write that the server has applied or may still apply
 }
 
 // NewTicket returns a ticket that has not joined its queue yet.
-func (s *Store) NewTicket(lock string, lease clientv3.LeaseID, value Value) *Ticket {
-	return &Ticket{Entry: Entry{Value: value, Lock: lock, Key: s.layout.entry(lock, lease), Lease: lease}}
+func (s *Store) NewTicket(lock string, shared bool, lease clientv3.LeaseID, value Value) *Ticket {
+	key := s.layout.entry(lock, shared, lease)
+	return &Ticket{Entry: Entry{Value: value, Lock: lock, Key: key, Shared: shared, Lease: lease}}
 }
+
+// JoinSent reports whether a Join has taken or may still take effect.
+func (t *Ticket) JoinSent() bool { return t.joins > 0 }
 
 // JoinRepeated reports whether Join was sent more than once. A delayed copy can then create the
 // entry again for as long as its lease exists.
-func (t *Ticket) JoinRepeated() bool { return t.joins.Load() > 1 }
+func (t *Ticket) JoinRepeated() bool { return t.joins > 1 }
 
 // RemoveRepeated reports whether Remove was sent more than once. An unanswered copy may then have
 // deleted the entry.
-func (t *Ticket) RemoveRepeated() bool { return t.removals.Load() > 1 }
+func (t *Ticket) RemoveRepeated() bool { return t.removals > 1 }
 
 // Position is where a ticket stood at one revision.
 type Position struct {
-	Ahead    string // the key to wait for, or "" if the ticket is first
-	Holder   string // the label of the first entry, unless that is the ticket
+	Ahead    Entry // the nearest entry ahead that excludes the ticket; zero if there is none
+	Holder   Entry // the first entry; zero if the ticket is granted, or if that entry has left since
 	Revision int64
 	Term     uint64 // the Raft term of the reply
 }
 
-// First reports whether the ticket holds the lock.
-func (p Position) First() bool { return p.Ahead == "" }
+// Granted reports whether the ticket holds the lock.
+func (p Position) Granted() bool { return p.Ahead.Key == "" }
+
+// Next reports whether the ticket waits only for the first entry.
+func (p Position) Next() bool { return p.Ahead.Key == p.Holder.Key }
 
 // Join appends t to its queue, unless it is already there, and sets t.Revision. With onlyIfFree it
-// joins only an empty queue.
+// joins only if that grants it the lock.
 func (s *Store) Join(ctx context.Context, t *Ticket, onlyIfFree bool) (Position, error) {
-	queue, put := s.layout.queue(t.Lock), t.put()
-	first := clientv3.OpGet(queue, clientv3.WithFirstCreate()...)
-	busy := first
-	if !onlyIfFree {
-		last := clientv3.OpGet(queue, clientv3.WithLastCreate()...)
-		all := clientv3.OpGet(queue, clientv3.WithPrefix(),
-			clientv3.WithSort(clientv3.SortByCreateRevision, clientv3.SortAscend))
-		busy = clientv3.OpTxn([]clientv3.Cmp{absent(t.Key)}, []clientv3.Op{first, last, put}, []clientv3.Op{all})
+	queue, rivals, put := s.layout.queue(t.Lock), s.layout.rivals(t.Entry), t.put()
+	free := []clientv3.Cmp{rivals.empty()}
+	if t.Shared { // a reader is not among its own rivals
+		free = append(free, absent(t.Key))
 	}
-	resp, err := s.commit(ctx, func(txn clientv3.Txn) clientv3.Txn {
-		t.joins.Add(1)
-		return txn.If(absent(queue).WithPrefix()).Then(put).Else(busy)
+	enter := []clientv3.Op{clientv3.OpGet(queue, clientv3.WithFirstCreate()...), rivals.newest()}
+	if !onlyIfFree {
+		enter = append(enter, put)
+	}
+	busy := enter[0] // enough for a writer that does not wait: it is either first or refused
+	if !onlyIfFree || t.Shared {
+		busy = clientv3.OpTxn([]clientv3.Cmp{absent(t.Key)}, enter, []clientv3.Op{clientv3.OpGet(queue, inOrder()...)})
+	}
+	resp, copies, err := s.commit(ctx, s.conn.Writes, func(txn clientv3.Txn) clientv3.Txn {
+		return txn.If(free...).Then(put).Else(busy)
 	})
+	t.joins += copies
 	if err != nil {
 		return Position{}, err
 	}
-	if nested := resp.Responses[0].GetResponseTxn(); resp.Succeeded || nested.GetSucceeded() {
+	if resp.Succeeded || !onlyIfFree && resp.Responses[0].GetResponseTxn().GetSucceeded() {
 		t.Revision = resp.Header.Revision
 	}
 	ahead := keysRead(resp.Responses...)
@@ -96,73 +122,152 @@ func (s *Store) Join(ctx context.Context, t *Ticket, onlyIfFree bool) (Position,
 			break
 		}
 	}
-	return s.position(resp, ahead), nil
+	return s.position(resp, t, ahead), nil
 }
 
-// Promote returns the position of a waiting ticket, or [ErrGone]. If the ticket is first, Promote
-// also records the time of the grant in its entry.
+// Promote returns the position of a waiting ticket, or [ErrGone]. If the ticket is granted, Promote
+// also records the time in its entry. It is a write that reads all of the ticket's rivals.
 func (s *Store) Promote(ctx context.Context, t *Ticket) (Position, error) {
-	queue := s.layout.queue(t.Lock)
-	noneOlder := clientv3.Compare(clientv3.CreateRevision(queue), ">", t.Revision-1).WithPrefix()
-	own := clientv3.OpGet(t.Key, clientv3.WithKeysOnly())
-	first := clientv3.OpGet(queue, clientv3.WithFirstCreate()...)
-	previous := clientv3.OpGet(queue, append(clientv3.WithLastCreate(), clientv3.WithMaxCreateRev(t.Revision-1))...)
-	resp, err := s.commit(ctx, func(txn clientv3.Txn) clientv3.Txn {
-		return txn.If(t.exists(), noneOlder).Then(t.put()).Else(own, first, previous)
+	rivals, exists, put := s.layout.rivals(t.Entry), t.exists(), t.put()
+	granted := []clientv3.Cmp{exists, rivals.noneBefore(t.Revision)}
+	locate := []clientv3.Op{
+		clientv3.OpGet(t.Key, clientv3.WithKeysOnly()),
+		clientv3.OpGet(s.layout.queue(t.Lock), clientv3.WithFirstCreate()...),
+		rivals.newest(clientv3.WithMaxCreateRev(t.Revision - 1)),
+	}
+	resp, _, err := s.commit(ctx, s.conn.Writes, func(txn clientv3.Txn) clientv3.Txn {
+		if t.Shared { // a reader may have no rival at all
+			return txn.If(exists, rivals.empty()).Then(put).Else(clientv3.OpTxn(granted, []clientv3.Op{put}, locate))
+		}
+		return txn.If(granted...).Then(put).Else(locate...)
 	})
 	switch {
 	case err != nil:
 		return Position{}, err
-	case resp.Succeeded:
-		return s.position(resp, nil), nil
-	case !t.in(keysRead(resp.Responses[0])):
+	case resp.Succeeded || resp.Responses[0].GetResponseTxn().GetSucceeded():
+		return s.position(resp, t, nil), nil
+	}
+	kvs := keysRead(resp.Responses...)
+	if len(kvs) == 0 || string(kvs[0].Key) != t.Key || !t.in(kvs[:1]) {
 		return Position{}, ErrGone
 	}
-	return s.position(resp, keysRead(resp.Responses[1:]...)), nil
+	return s.position(resp, t, kvs[1:]), nil
 }
 
-// position describes a ticket, given at least the first and the last of the entries ahead of it.
-func (s *Store) position(resp *clientv3.TxnResponse, ahead []*mvccpb.KeyValue) Position {
+// position describes t, given entries ahead of it in order. They must include the first one and the
+// nearest rival.
+func (s *Store) position(resp *clientv3.TxnResponse, t *Ticket, ahead []*mvccpb.KeyValue) Position {
 	p := Position{Revision: resp.Header.Revision, Term: resp.Header.RaftTerm}
-	if len(ahead) > 0 {
-		p.Holder, p.Ahead = s.layout.decode(ahead[0]).Holder, string(ahead[len(ahead)-1].Key)
+	for _, kv := range slices.Backward(ahead) {
+		if e := s.layout.decode(kv); !e.Shared || !t.Shared {
+			p.Holder, p.Ahead = s.layout.decode(ahead[0]), e
+			break
+		}
 	}
 	return p
 }
 
-// Check reads t's entry through a majority. It returns the Raft term of the reply, or [ErrGone].
-func (s *Store) Check(ctx context.Context, t *Ticket) (term uint64, err error) {
-	reply, err := rpc.Do(ctx, s.conn, func(ctx context.Context) (rpc.Reply, error) {
-		return s.checks.Do(ctx, clientv3.OpGet(t.Key, clientv3.WithKeysOnly()))
-	})
-	if err == nil && !t.in(keysRead(reply.ResponseOp)) {
-		err = ErrGone
+// Moved reports whether t or the entry ahead of it has left the queue. It clears pos.Holder if that
+// entry has left. Its cost does not depend on the length of the queue, and it writes nothing.
+func (s *Store) Moved(ctx context.Context, t *Ticket, pos *Position) (bool, error) {
+	entries := []*Entry{&t.Entry, &pos.Ahead}
+	if pos.Holder.Key != "" && !pos.Next() {
+		entries = append(entries, &pos.Holder)
 	}
-	return reply.Term, err
+	r := rpc.Retry(ctx, func(ctx context.Context) rpc.Result[bool] {
+		for i, r := range read(ctx, s.polls, entries) {
+			switch gone := errors.Is(r.Err, ErrGone); {
+			case gone && entries[i] == &pos.Holder:
+				pos.Holder = Entry{}
+			case gone:
+				return rpc.Result[bool]{Reply: true}
+			case r.Err != nil:
+				return rpc.Result[bool]{Err: r.Err}
+			}
+		}
+		return rpc.Result[bool]{}
+	})
+	return r.Reply, r.Err
+}
+
+// Check reads entries through a majority. Each result has the Raft term of the reply, or an error,
+// which is [ErrGone] if the entry no longer exists.
+func (s *Store) Check(ctx context.Context, entries []*Entry) []rpc.Result[uint64] {
+	return read(ctx, s.checks, entries)
+}
+
+func read(ctx context.Context, via *rpc.Batcher[string, reply], entries []*Entry) []rpc.Result[uint64] {
+	keys := make([]string, len(entries))
+	for i, e := range entries {
+		keys[i] = e.Key
+	}
+	results := make([]rpc.Result[uint64], len(entries))
+	for i, r := range via.Do(ctx, keys...) {
+		if r.Err == nil && !entries[i].in(keysRead(r.Reply.ResponseOp)) {
+			r.Err = ErrGone
+		}
+		results[i] = rpc.Result[uint64]{Reply: r.Reply.term, Err: r.Err}
+	}
+	return results
 }
 
 // Remove deletes t's entry and reports whether it was there. A delayed copy has no effect.
 func (s *Store) Remove(ctx context.Context, t *Ticket) (removed bool, err error) {
 	remove := clientv3.OpTxn([]clientv3.Cmp{t.exists()}, []clientv3.Op{clientv3.OpDelete(t.Key)}, nil)
-	reply, err := rpc.Do(ctx, s.conn, func(ctx context.Context) (rpc.Reply, error) {
-		t.removals.Add(1)
-		return s.removals.Do(ctx, remove)
-	})
-	return reply.GetResponseTxn().GetSucceeded(), err
+	r := rpc.Retry(ctx, func(ctx context.Context) rpc.Result[reply] { return s.removals.Do(ctx, remove)[0] })
+	t.removals += r.Copies
+	return r.Reply.GetResponseTxn().GetSucceeded(), r.Err
 }
 
-// commit runs a transaction, and calls build for each copy that it sends.
-func (s *Store) commit(ctx context.Context, build func(clientv3.Txn) clientv3.Txn) (*clientv3.TxnResponse, error) {
-	resp, err := rpc.Do(ctx, s.conn, func(ctx context.Context) (*clientv3.TxnResponse, error) {
-		return build(s.kv.Txn(ctx)).Commit()
-	})
-	if errors.Is(err, rpctypes.ErrLeaseNotFound) {
-		return nil, ErrGone
+// mergedReads reads keys, without their values, in one transaction.
+func (s *Store) mergedReads(ctx context.Context, keys []string) ([]reply, error) {
+	ops := make([]clientv3.Op, len(keys))
+	for i, key := range keys {
+		ops[i] = clientv3.OpGet(key, clientv3.WithKeysOnly())
 	}
-	return resp, err
+	return s.merged(ctx, ops)
+}
+
+// merged sends independent operations in one transaction.
+func (s *Store) merged(ctx context.Context, ops []clientv3.Op) ([]reply, error) {
+	replies := make([]reply, len(ops)) // first, so that ops can be collected during the request
+	resp, err := s.send(s.kv.Txn(ctx).Then(ops...))
+	if err != nil {
+		return nil, err
+	}
+	for i := range replies {
+		replies[i] = reply{resp.Responses[i], resp.Header.RaftTerm}
+	}
+	return replies, nil
+}
+
+// commit runs a transaction. It calls build for each copy, possibly after it has returned.
+func (s *Store) commit(
+	ctx context.Context, lane *rpc.Lane, build func(clientv3.Txn) clientv3.Txn,
+) (_ *clientv3.TxnResponse, copies int, _ error) {
+	r := rpc.Do(ctx, lane, func(ctx context.Context) (*clientv3.TxnResponse, error) {
+		return s.send(build(s.kv.Txn(ctx)))
+	})
+	if errors.Is(r.Err, rpctypes.ErrLeaseNotFound) {
+		r.Err = ErrGone
+	}
+	return r.Reply, r.Copies, r.Err
+}
+
+func (s *Store) send(txn clientv3.Txn) (*clientv3.TxnResponse, error) {
+	resp, err := txn.Commit()
+	if err != nil {
+		return nil, err
+	}
+	return resp, s.conn.Verify(resp.Header, nil)
 }
 
 func absent(key string) clientv3.Cmp { return clientv3.Compare(clientv3.CreateRevision(key), "=", 0) }
+
+// inOrder makes a read return a whole queue, oldest entry first.
+func inOrder() []clientv3.OpOption {
+	return []clientv3.OpOption{clientv3.WithPrefix(), clientv3.WithSort(clientv3.SortByCreateRevision, clientv3.SortAscend)}
+}
 
 // keysRead concatenates the results of all reads, including those in nested transactions.
 func keysRead(ops ...*pb.ResponseOp) (kvs []*mvccpb.KeyValue) {

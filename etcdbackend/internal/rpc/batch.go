@@ -7,124 +7,140 @@ import (
 	"sync/atomic"
 	"time"
 
-	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
-	clientv3 "go.etcd.io/etcd/client/v3"
-
 	"github.com/locker/locker"
-	"github.com/locker/locker/internal/backend"
 )
 
-// maxBatch is half of etcd's default --max-txn-ops, which leaves room for nested operations.
-const maxBatch = 64
-
-// Batcher merges concurrent, independent operations into one transaction. A batch never waits for
-// an earlier one, so a member that hangs delays only the operations that were sent to it.
-type Batcher struct {
-	KV     clientv3.KV
-	Gate   *backend.Gate
+// Batcher merges concurrent, independent operations into requests. A batch collects operations for
+// the Window, and then for as long as it waits for a slot.
+type Batcher[In, Out any] struct {
+	Lane   *Lane
+	Size   int           // the most operations in one request
 	Direct int32         // up to this many concurrent callers are served without batching
-	Window time.Duration // how long a batch collects operations
+	Window time.Duration // how long a batch collects operations, unless it starts full
+	// Attempt sends one copy of a request, and returns one reply for each operation.
+	Attempt func(context.Context, []In) ([]Out, error)
 
 	callers atomic.Int32
 	mu      sync.Mutex
-	open    *batch // the batch that is collecting, or nil
+	open    *batch[In, Out] // the batch that is collecting, or nil
 }
 
-// Reply is the outcome of one operation.
-type Reply struct {
-	*pb.ResponseOp
-	Term uint64 // the Raft term of the member that replied
-}
-
-type batch struct {
+type batch[In, Out any] struct {
 	cancel context.CancelFunc
-	done   chan struct{}
+	done   chan struct{} // closed after the parts have their results
 
 	// Guarded by Batcher.mu.
-	calls   []*call
-	waiting int
+	parts  []*part[In, Out] // those whose callers are still waiting
+	size   int
+	sealed bool // it has a slot, and counts as sent
 }
 
-type call struct {
-	op        clientv3.Op
-	abandoned bool // guarded by Batcher.mu
-	result[Reply]
+// part is one caller's share of a batch.
+type part[In, Out any] struct {
+	batch  *batch[In, Out]
+	ops    []In
+	offset int // of ops in the request
+	result Result[[]Out]
 }
 
-// Do sends op once.
-func (b *Batcher) Do(ctx context.Context, op clientv3.Op) (Reply, error) {
-	c := &call{op: op}
+// Do sends each operation once, and returns their results in the same order.
+func (b *Batcher[In, Out]) Do(ctx context.Context, ops ...In) []Result[Out] {
+	results := make([]Result[Out], 0, len(ops))
 	defer b.callers.Add(-1)
-	if b.callers.Add(1) <= b.Direct {
-		b.send(ctx, []*call{c})
-		return c.reply, c.err
+	if b.callers.Add(1) <= b.Direct && len(ops) <= b.Size {
+		return spread(results, Send(ctx, b.Lane, b.attempt(ops)), 0, len(ops))
 	}
-	joined, err := b.join(c)
-	if err != nil {
-		return Reply{}, err
+	start := time.Now()
+	var parts []*part[In, Out]
+	for chunk := range slices.Chunk(ops, b.Size) {
+		parts = append(parts, b.join(chunk))
 	}
-	select {
-	case <-joined.done:
-		return c.reply, c.err
-	case <-ctx.Done():
-		b.abandon(joined, c)
-		return Reply{}, ctx.Err()
-	}
-}
-
-// join adds c to the open batch, and starts one if needed.
-func (b *Batcher) join(c *call) (*batch, error) {
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	if b.open == nil || len(b.open.calls) == maxBatch || b.open.waiting == 0 {
-		ctx, cancel := context.WithCancel(b.Gate.Context())
-		next := &batch{cancel: cancel, done: make(chan struct{})}
-		if !b.Gate.Go(func(context.Context) { b.run(ctx, next) }) {
-			cancel()
-			return nil, locker.ErrClosed
+	for _, p := range parts {
+		select {
+		case <-p.batch.done:
+			results = spread(results, p.result, p.offset, len(p.ops))
+		case <-ctx.Done():
+			r := Result[[]Out]{Copies: b.abandon(p), Err: b.Lane.conn.unanswered(ctx, start)}
+			results = spread(results, r, 0, len(p.ops))
 		}
-		b.open = next
 	}
-	b.open.calls = append(b.open.calls, c)
-	b.open.waiting++
-	return b.open, nil
+	return results
 }
 
-// abandon keeps c from being sent, and cancels its batch if no other caller waits for it.
-func (b *Batcher) abandon(joined *batch, c *call) {
+func (b *Batcher[In, Out]) attempt(ops []In) Attempt[[]Out] {
+	return func(ctx context.Context) ([]Out, error) { return b.Attempt(ctx, ops) }
+}
+
+// spread appends the results of n operations of a request, starting at offset.
+func spread[Out any](results []Result[Out], r Result[[]Out], offset, n int) []Result[Out] {
+	for i := range n {
+		one := Result[Out]{Err: r.Err, Copies: r.Copies}
+		if r.Err == nil {
+			one.Reply = r.Reply[offset+i]
+		}
+		results = append(results, one)
+	}
+	return results
+}
+
+// join adds ops to the open batch, and starts one if needed.
+func (b *Batcher[In, Out]) join(ops []In) *part[In, Out] {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	c.abandoned = true
-	if joined.waiting--; joined.waiting == 0 {
-		joined.cancel()
+	p := &part[In, Out]{ops: ops, batch: b.open}
+	if p.batch == nil || p.batch.sealed || len(p.batch.parts) == 0 || p.batch.size+len(ops) > b.Size {
+		gate := b.Lane.conn.gate
+		ctx, cancel := context.WithCancel(gate.Context())
+		p.batch = &batch[In, Out]{cancel: cancel, done: make(chan struct{})}
+		if !gate.Go(func(context.Context) { b.run(ctx, p.batch, len(ops) < b.Size) }) {
+			p.result.Err = locker.ErrClosed
+			close(p.batch.done)
+			return p
+		}
+		b.open = p.batch
 	}
+	p.batch.parts = append(p.batch.parts, p)
+	p.batch.size += len(ops)
+	return p
 }
 
-func (b *Batcher) run(ctx context.Context, next *batch) {
+// abandon takes p out of its batch, and gives up a batch that no caller waits for. It returns 1 if
+// p was already sent, and otherwise 0.
+func (b *Batcher[In, Out]) abandon(p *part[In, Out]) (copies int) {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	p.batch.parts = slices.DeleteFunc(p.batch.parts, func(other *part[In, Out]) bool { return other == p })
+	if len(p.batch.parts) == 0 {
+		p.batch.cancel()
+	}
+	if p.batch.sealed {
+		return 1
+	}
+	return 0
+}
+
+func (b *Batcher[In, Out]) run(ctx context.Context, next *batch[In, Out], collect bool) {
 	defer close(next.done)
 	defer next.cancel()
-	Sleep(ctx, b.Window)
-	b.mu.Lock()
-	if b.open == next {
-		b.open = nil
+	if collect {
+		Sleep(ctx, b.Window)
 	}
-	calls := slices.DeleteFunc(next.calls, func(c *call) bool { return c.abandoned })
-	b.mu.Unlock()
-	if len(calls) > 0 {
-		b.send(ctx, calls)
+	result := send(ctx, b.Lane, func() Attempt[[]Out] { return b.attempt(b.seal(next)) })
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	next.sealed = true
+	for _, p := range next.parts {
+		p.result = result
 	}
 }
 
-// send commits the calls' operations and stores their results.
-func (b *Batcher) send(ctx context.Context, calls []*call) {
-	ops := make([]clientv3.Op, len(calls))
-	for i, c := range calls {
-		ops[i] = c.op
+// seal ends the collecting, and returns the operations to send.
+func (b *Batcher[In, Out]) seal(next *batch[In, Out]) (ops []In) {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	next.sealed = true
+	for _, p := range next.parts {
+		p.offset, ops = len(ops), append(ops, p.ops...)
 	}
-	resp, err := b.KV.Txn(ctx).Then(ops...).Commit()
-	for i, c := range calls {
-		if c.err = err; err == nil {
-			c.reply = Reply{resp.Responses[i], resp.Header.RaftTerm}
-		}
-	}
+	return ops
 }

@@ -3,6 +3,7 @@ package rpc
 import (
 	"errors"
 	"fmt"
+	"slices"
 	"strings"
 
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
@@ -32,11 +33,26 @@ func transient(err error) bool {
 		strings.HasSuffix(err.Error(), "not a primary lessor")
 }
 
+// rejections are the errors with which a member refuses a request without applying it. ErrNoSpace
+// is not among them: etcd applies the write that fills its database.
+var rejections = []error{
+	rpctypes.ErrTooManyRequests, rpctypes.ErrLeaseNotFound, rpctypes.ErrTooManyOps,
+	rpctypes.ErrPermissionDenied, rpctypes.ErrUserEmpty, rpctypes.ErrAuthFailed,
+	rpctypes.ErrInvalidAuthToken, rpctypes.ErrAuthOldRevision, ErrLearner, errOtherCluster,
+}
+
+// ErrLearner is the reply of a member that does not vote yet.
+var ErrLearner = rpctypes.Error(rpctypes.ErrGRPCNotSupportedForLearner)
+
+func rejected(err error) bool {
+	return slices.ContainsFunc(rejections, func(target error) bool { return errors.Is(err, target) })
+}
+
 // tlsRejected reports whether either side refused the TLS handshake. gRPC keeps only the text of
 // such an error, under the code Unavailable.
 func tlsRejected(err error) bool { return strings.Contains(err.Error(), " tls: ") }
 
-// Classify makes a transient error match [locker.ErrUnavailable]. [Retry] does so by itself.
+// Classify makes a transient error match [locker.ErrUnavailable]. [Send] does so by itself.
 func Classify(err error) error {
 	if transient(err) {
 		return backend.Unavailable(err)
@@ -47,6 +63,7 @@ func Classify(err error) error {
 // hints maps fragments of error messages to advice. The first match applies.
 var hints = []struct{ fragment, advice string }{
 	{"database space exceeded", "the database is full; compact and defragment it, then run etcdctl alarm disarm"},
+	{"not supported for learner", "the member is a learner; list the voting members too"},
 	{"user name is empty", "the server requires a user; use etcd://user:password@host"},
 	{"invalid auth token", "the auth token is missing or expired; use etcd://user:password@host"},
 	{"authentication failed", "check the user name and password"},

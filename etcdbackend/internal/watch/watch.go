@@ -76,17 +76,17 @@ func (s Signal) Set() {
 	}
 }
 
-// Deletion sets wake whenever key, which existed at the given revision, may have been deleted
-// since. It watches in the background until ctx ends or stop is called.
-func (w *Watcher) Deletion(ctx context.Context, key string, revision int64, wake Signal) (stop func()) {
+// Deletion sets deleted when key, which existed at the given revision, is deleted. It sets gap when
+// the watch may have missed that. It watches in the background until ctx ends or stop is called.
+func (w *Watcher) Deletion(ctx context.Context, key string, revision int64, deleted, gap Signal) (stop func()) {
 	handle := func(resp clientv3.WatchResponse) error { //nolint:unparam // it is a Handler
 		if resp.Created && resp.Header.Revision > revision {
-			wake.Set()
+			gap.Set()
 		}
 		for _, event := range resp.Events {
 			// A member that lags can report the deletion of an earlier key of the same name.
 			if event.Kv.ModRevision > revision {
-				wake.Set()
+				deleted.Set()
 			}
 		}
 		return nil

@@ -29,7 +29,7 @@ func TestDeletion(t *testing.T) {
 	}
 	synctest.Test(t, func(t *testing.T) {
 		server, wake := scripted{responses: make(chan clientv3.WatchResponse)}, NewSignal()
-		defer New(server).Deletion(t.Context(), "k", 10, wake)()
+		defer New(server).Deletion(t.Context(), "k", 10, wake, wake)()
 		defer close(server.responses)
 		for _, step := range []struct {
 			name  string

@@ -1,0 +1,122 @@
+// Package rpc sends requests to etcd. It knows nothing about locks.
+//
+// Every request passes through a [Lane], which bounds the requests in flight. [Send] sends one
+// request, and a [Batcher] merges several. [Retry] is the only loop that repeats them after an error.
+package rpc
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"sync/atomic"
+	"time"
+
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	clientv3 "go.etcd.io/etcd/client/v3"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/connectivity"
+	"google.golang.org/grpc/status"
+
+	"github.com/locker/locker"
+	"github.com/locker/locker/internal/backend"
+)
+
+// connectGrace is how long Connect waits for a redial after every endpoint has failed.
+const connectGrace = 300 * time.Millisecond
+
+var (
+	errNotConnected = fmt.Errorf("%w: not connected; check hosts and ports", locker.ErrUnavailable)
+	errClientClosed = errors.New("the etcd client is closed")
+)
+
+// Conn is the state that the requests on one client share.
+type Conn struct {
+	// Each kind of request has a lane of its own, so a flood of one kind cannot hold back another.
+	Renewals       *Lane // keepalives of held locks
+	Checks         *Lane // the reads that confirm them
+	Releases       *Lane
+	Grants         *Lane
+	Writes         *Lane // wider than Grants, so that a new lease does not age in a backlog
+	WaitKeepalives *Lane // keepalives of requests that are not granted yet
+	Reads          *Lane
+	Revocations    *Lane
+
+	client    *clientv3.Client
+	gate      *backend.Gate // for requests, which can outlive their calls
+	clusterID atomic.Uint64
+	mixed     atomic.Bool // a member of another cluster is among the endpoints
+	dialer    atomic.Pointer[Dialer]
+}
+
+// NewConn returns a Conn for a client that has a gRPC connection.
+func NewConn(client *clientv3.Client) *Conn {
+	c := &Conn{client: client, gate: backend.NewGate()}
+	c.Renewals, c.Checks, c.Releases = c.newLane(32), c.newLane(16), c.newLane(32)
+	c.Grants, c.Writes = c.newLane(64), c.newLane(128)
+	c.WaitKeepalives, c.Reads, c.Revocations = c.newLane(16), c.newLane(16), c.newLane(32)
+	return c
+}
+
+// Close cancels the requests in flight and waits for them. It leaves the client open.
+func (c *Conn) Close() {
+	c.gate.Close()
+	c.gate.Wait()
+}
+
+// Connect waits until the client is connected to a member. Unlike a request, it gives up as soon as
+// every endpoint has failed.
+func (c *Conn) Connect(ctx context.Context) error {
+	conn := c.client.ActiveConnection()
+	for {
+		conn.Connect()
+		state, limit := conn.GetState(), Timeout
+		switch state {
+		case connectivity.Ready:
+			return nil
+		case connectivity.Shutdown:
+			return errClientClosed
+		case connectivity.TransientFailure:
+			limit = connectGrace
+		}
+		bounded, cancel := context.WithTimeout(ctx, limit)
+		changed := conn.WaitForStateChange(bounded, state)
+		cancel()
+		if !changed {
+			return cmp.Or(c.Err(), errNotConnected)
+		}
+	}
+}
+
+// awaitConnection reports whether the client was connected or closed before ctx ended.
+func (c *Conn) awaitConnection(ctx context.Context) bool {
+	conn := c.client.ActiveConnection()
+	for {
+		state := conn.GetState()
+		switch state {
+		case connectivity.Ready, connectivity.Shutdown:
+			return ctx.Err() == nil
+		case connectivity.Idle:
+			conn.Connect()
+		}
+		if !conn.WaitForStateChange(ctx, state) {
+			return false
+		}
+	}
+}
+
+// Err returns the cause if every endpoint has failed to connect, and nil otherwise.
+func (c *Conn) Err() error {
+	conn := c.client.ActiveConnection()
+	if conn.GetState() != connectivity.TransientFailure {
+		return nil
+	}
+	// The client library's calls wait for a connection. A plain gRPC call fails with the cause.
+	ctx, cancel := context.WithTimeout(context.Background(), connectGrace)
+	defer cancel()
+	_, err := pb.NewLeaseClient(conn).LeaseTimeToLive(ctx, &pb.LeaseTimeToLiveRequest{})
+	if status.Code(err) != codes.Unavailable {
+		return errNotConnected
+	}
+	return Classify(err)
+}

@@ -1,0 +1,86 @@
+package rpc
+
+import (
+	"context"
+	"net"
+	"sync"
+	"time"
+)
+
+// redialAfter is how long a connection may stay silent after a request before it is closed. gRPC's
+// own pings need at least 13 s, by which time locks with the default TTL are lost.
+const redialAfter = 5 * time.Second
+
+// Dialer makes a client's connections, and closes those that go silent. gRPC then connects again,
+// and uses the other members meanwhile.
+type Dialer struct {
+	Dial func(ctx context.Context, network, addr string) (net.Conn, error) // nil for a net.Dialer
+
+	open sync.Map // of *watchedConn
+}
+
+// DialContext connects to addr.
+func (d *Dialer) DialContext(ctx context.Context, network, addr string) (net.Conn, error) {
+	dial := d.Dial
+	if dial == nil {
+		dial = (&net.Dialer{KeepAlive: 30 * time.Second}).DialContext
+	}
+	conn, err := dial(ctx, network, addr)
+	if err != nil {
+		return nil, err
+	}
+	watched := &watchedConn{Conn: conn, dialer: d}
+	d.open.Store(watched, nil)
+	return watched, nil
+}
+
+// Supervise makes c report its overdue requests to the Dialer of its client.
+func (c *Conn) Supervise(d *Dialer) { c.dialer.Store(d) }
+
+// overdue puts a time limit on each connection that may carry a request sent at the given time.
+// Traffic alone would not do, because some frames get no reply. A nil Dialer does nothing.
+func (d *Dialer) overdue(sent time.Time) {
+	if d == nil {
+		return
+	}
+	for key := range d.open.Range {
+		c := key.(*watchedConn)
+		c.mu.Lock()
+		if c.limit == nil && !c.written.Before(sent) {
+			c.limit = time.AfterFunc(redialAfter-time.Since(sent), func() { _ = c.Close() })
+		}
+		c.mu.Unlock()
+	}
+}
+
+type watchedConn struct {
+	net.Conn
+	dialer *Dialer
+
+	mu      sync.Mutex
+	written time.Time   // the time of the latest write, or zero if a read has followed it
+	limit   *time.Timer // closes the connection unless a read stops it
+}
+
+func (c *watchedConn) Write(p []byte) (int, error) {
+	c.mu.Lock()
+	c.written = time.Now()
+	c.mu.Unlock()
+	return c.Conn.Write(p)
+}
+
+func (c *watchedConn) Read(p []byte) (int, error) {
+	n, err := c.Conn.Read(p)
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.limit != nil {
+		c.limit.Stop()
+	}
+	c.written, c.limit = time.Time{}, nil
+	return n, err
+}
+
+func (c *watchedConn) Close() error {
+	c.dialer.open.Delete(c)
+	return c.Conn.Close()
+}

@@ -1,0 +1,210 @@
+package rpc
+
+import (
+	"context"
+	"sync/atomic"
+	"time"
+
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+)
+
+const (
+	// hedgeDelay is how long a member may stay silent before the request also goes to the next one.
+	hedgeDelay = 300 * time.Millisecond
+	// maxCopies limits the copies of one request. All requests share one round-robin balancer, so
+	// several copies may reach the same member.
+	maxCopies = 10
+	// hedgeBudget limits the extra copies that a lane sends between two prompt replies. Prompt
+	// replies continue while one member is frozen, but not while the cluster is stalled or busy.
+	hedgeBudget = 16
+	// coolDown is how long a request keeps its slot after a transient error. It bounds the rate of
+	// requests to a server that fails them at once.
+	coolDown = 100 * time.Millisecond
+)
+
+// Lane bounds the requests of one kind that are in flight. Others wait in order of arrival.
+type Lane struct {
+	conn   *Conn
+	slots  chan struct{} // one element per request in flight
+	hedges chan struct{} // one element per extra copy since the last prompt reply
+}
+
+func (c *Conn) newLane(width int) *Lane {
+	return &Lane{conn: c, slots: make(chan struct{}, width), hedges: make(chan struct{}, hedgeBudget)}
+}
+
+// Drain waits until no request is in flight or ctx ends. The lane admits no more requests.
+func (l *Lane) Drain(ctx context.Context) {
+	for range cap(l.slots) {
+		select {
+		case l.slots <- struct{}{}:
+		case <-ctx.Done():
+			return
+		}
+	}
+}
+
+// An Attempt sends one copy of a request. It may run concurrently with itself, and after the call
+// that started it has returned.
+type Attempt[T any] func(context.Context) (T, error)
+
+// Result is the outcome of a request.
+type Result[T any] struct {
+	Reply T
+	Err   error
+	// Copies counts the copies that the server has applied or may still apply.
+	Copies int
+}
+
+// Send waits for a slot in the lane and sends a request. If there are several endpoints, it sends
+// extra copies while no member replies, because gRPC keeps using a frozen member.
+//
+// Send returns when ctx ends, but does not cancel the request. The server would still work on it,
+// so it keeps its slot until it is answered or [Timeout] has passed.
+func Send[T any](ctx context.Context, l *Lane, attempt Attempt[T]) Result[T] {
+	return send(ctx, l, func() Attempt[T] { return attempt })
+}
+
+// send is Send for a request that is prepared only once it has a slot.
+func send[T any](ctx context.Context, l *Lane, prepare func() Attempt[T]) Result[T] {
+	start := time.Now()
+	f := l.admit(ctx)
+	if f == nil {
+		return Result[T]{Err: l.conn.unanswered(ctx, start)}
+	}
+	defer f.release()
+	attempt, results := prepare(), make(chan Result[T], maxCopies)
+	sent, returned, refused := 0, 0, 0
+	sendCopy := func() {
+		sent++
+		f.start(sent > 1, func(ctx context.Context) error {
+			reply, err := attempt(ctx)
+			if err != nil && ended(ctx) {
+				err = l.conn.unanswered(ctx, start)
+			}
+			err = Classify(rpctypes.Error(err))
+			results <- Result[T]{Reply: reply, Err: err}
+			return err
+		})
+	}
+	sendCopy()
+
+	timer := time.NewTimer(hedgeDelay)
+	defer timer.Stop()
+	var budget chan<- struct{} // not nil while another copy is due
+	for {
+		select {
+		case r := <-results:
+			if returned++; rejected(r.Err) {
+				refused++
+			}
+			if returned == sent || !transient(r.Err) {
+				r.Copies = sent - refused
+				return r
+			}
+		case <-timer.C:
+			if sent < maxCopies && !f.responding.Load() && len(l.conn.client.Endpoints()) > 1 {
+				budget = l.hedges
+			}
+		case budget <- struct{}{}:
+			if budget = nil; ctx.Err() == nil {
+				sendCopy()
+				timer.Reset(hedgeDelay)
+			}
+		case <-ctx.Done():
+			return Result[T]{Err: l.conn.unanswered(ctx, start), Copies: sent - refused}
+		}
+	}
+}
+
+// flight is a request that has a slot.
+type flight struct {
+	lane       *Lane
+	ctx        context.Context
+	cancel     context.CancelFunc
+	finish     func()
+	users      atomic.Int32 // the caller and the running copies
+	responding atomic.Bool
+}
+
+// admit waits for a slot and a connection. It returns nil if ctx ends first.
+func (l *Lane) admit(ctx context.Context) *flight {
+	select {
+	case l.slots <- struct{}{}:
+	case <-ctx.Done():
+		return nil
+	}
+	c := l.conn
+	if !c.awaitConnection(ctx) {
+		<-l.slots
+		return nil
+	}
+	detached, leave, err := c.gate.Enter(context.WithoutCancel(ctx))
+	if err != nil {
+		<-l.slots
+		return nil
+	}
+	f := &flight{lane: l}
+	f.ctx, f.cancel = context.WithTimeout(detached, Timeout)
+	f.finish = func() {
+		f.cancel()
+		<-l.slots
+		leave()
+	}
+	f.users.Store(1)
+	return f
+}
+
+func (f *flight) release() {
+	if f.users.Add(-1) == 0 {
+		f.finish()
+	}
+}
+
+// start runs one copy of the request. The first definite result cancels the other copies.
+func (f *flight) start(hedge bool, run func(context.Context) error) {
+	f.users.Add(1)
+	go func() {
+		defer f.release()
+		c := &Copy{Hedge: hedge, flight: f, sent: time.Now()}
+		// Half the delay, so that the report precedes a hedge, which would cancel this copy.
+		overdue := time.AfterFunc(hedgeDelay/2, func() { f.lane.conn.dialer.Load().overdue(c.sent) })
+		err := run(context.WithValue(f.ctx, copyKey{}, c))
+		overdue.Stop()
+		if err == nil || rejected(err) && !transient(err) {
+			c.Responding()
+		}
+		if transient(err) {
+			Sleep(f.ctx, coolDown)
+		} else {
+			f.cancel()
+		}
+	}()
+}
+
+// Copy is one copy of a request.
+type Copy struct {
+	Hedge bool // an earlier copy is overdue
+
+	flight *flight
+	sent   time.Time
+}
+
+type copyKey struct{}
+
+// CopyOf returns the copy that an [Attempt] is sending, given its context.
+func CopyOf(ctx context.Context) *Copy { return ctx.Value(copyKey{}).(*Copy) }
+
+// Responding records that the member is replying. An Attempt calls it if its reply comes in parts.
+func (c *Copy) Responding() {
+	l := c.flight.lane
+	c.flight.responding.Store(true)
+	if time.Since(c.sent) < hedgeDelay {
+		for range len(l.hedges) {
+			select {
+			case <-l.hedges:
+			default:
+			}
+		}
+	}
+}

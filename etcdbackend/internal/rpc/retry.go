@@ -1,0 +1,77 @@
+package rpc
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"math/rand/v2"
+	"time"
+
+	"github.com/locker/locker"
+)
+
+const (
+	// Timeout bounds a call, including its retries. It outlasts an election.
+	Timeout = 10 * time.Second
+	// silentAfter is how long an interrupted call must have waited for the server to count as
+	// unavailable.
+	silentAfter = time.Second
+)
+
+// Do is [Send] within [Retry].
+func Do[T any](ctx context.Context, l *Lane, attempt Attempt[T]) Result[T] {
+	return Retry(ctx, func(ctx context.Context) Result[T] { return Send(ctx, l, attempt) })
+}
+
+// Retry repeats try after transient errors until ctx ends or [Timeout] passes. The result counts the
+// copies of all tries.
+func Retry[T any](ctx context.Context, try func(context.Context) Result[T]) Result[T] {
+	ctx, cancel := context.WithTimeout(ctx, Timeout)
+	defer cancel()
+	var outage error // the latest transient error
+	copies := 0
+	for delay := 20 * time.Millisecond; ; delay = min(2*delay, 160*time.Millisecond) {
+		r := try(ctx)
+		r.Copies += copies
+		switch {
+		case r.Err == nil:
+			return r
+		case ctx.Err() != nil:
+			r.Err = cmp.Or(outage, r.Err)
+			return r
+		case !transient(r.Err) || !Sleep(ctx, delay+rand.N(delay)):
+			return r
+		}
+		outage, copies = r.Err, r.Copies
+	}
+}
+
+// unanswered returns the error of a request that had no reply when ctx ended.
+func (c *Conn) unanswered(ctx context.Context, start time.Time) error {
+	if err := c.Err(); err != nil {
+		return err
+	}
+	if waited := time.Since(start); waited >= silentAfter {
+		return fmt.Errorf("%w: no reply for %v", locker.ErrUnavailable, waited.Round(time.Second))
+	}
+	return cmp.Or(ctx.Err(), locker.ErrClosed)
+}
+
+// ended reports whether ctx is done. gRPC can notice a deadline just before ctx does.
+func ended(ctx context.Context) bool {
+	if deadline, ok := ctx.Deadline(); ok && !time.Now().Before(deadline) {
+		<-ctx.Done()
+	}
+	return ctx.Err() != nil
+}
+
+// Sleep pauses for d or until ctx ends. It reports whether ctx is still live.
+func Sleep(ctx context.Context, d time.Duration) bool {
+	timer := time.NewTimer(d)
+	defer timer.Stop()
+	select {
+	case <-timer.C:
+	case <-ctx.Done():
+	}
+	return ctx.Err() == nil
+}

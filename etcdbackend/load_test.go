@@ -1,0 +1,114 @@
+package etcdbackend_test
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+	"google.golang.org/grpc"
+
+	"github.com/locker/locker"
+)
+
+// stall holds back unary requests of type R, like a server that works on them even if the client
+// gives up.
+type stall[R any] struct {
+	on       atomic.Bool
+	received atomic.Int32
+	resumed  chan struct{}
+}
+
+func (s *stall[R]) option() grpc.DialOption {
+	s.resumed = make(chan struct{})
+	return intercept(&s.on, func(ctx context.Context, _ R, send sender) error {
+		s.received.Add(1)
+		if err := await(ctx, s.resumed); err != nil {
+			return hang(ctx)
+		}
+		return send(ctx)
+	})
+}
+
+func TestRevocationsAreBounded(t *testing.T) {
+	t.Parallel()
+	f := private(t)
+	var revocations stall[*pb.LeaseRevokeRequest]
+	b := f.dial(revocations.option())
+	leases := acquireMany(t, b, 200)
+	revocations.on.Store(true)
+	concurrently(t, len(leases), func(i int) error { return b.Release(t.Context(), leases[i]) })
+	if n := revocations.received.Load(); n > 16 {
+		t.Errorf("%d revocations are in flight, want at most 16", n)
+	}
+	close(revocations.resumed)
+	eventually(t, "only the idle leases remain", func() bool {
+		resp, err := f.admin.Leases(t.Context())
+		return err == nil && len(resp.Leases) == 64
+	})
+}
+
+// The requests of calls that have timed out keep their slots, and only a few are hedged.
+func TestStalledAcquiresAreBoundedAndDoNotBlockHeldLocks(t *testing.T) {
+	t.Parallel()
+	var grants stall[*pb.LeaseGrantRequest]
+	b := shared(t).dialTwice(grants.option())
+	defer close(grants.resumed)
+	lease := acquire(t, b, try("held"))
+	grants.on.Store(true)
+	for range 2 {
+		concurrently(t, 100, func(i int) error {
+			wantIs(t, errOf(b.Acquire(within(t, 700*time.Millisecond), try(fmt.Sprint(i)))), locker.ErrRefused)
+			return nil
+		})
+	}
+	if n := grants.received.Load(); n > 64+16 {
+		t.Errorf("%d grants were sent during the stall, want at most 64 and 16 hedges", n)
+	}
+	must(t, errOf(b.Extend(t.Context(), lease)))
+	must(t, b.Release(t.Context(), lease))
+}
+
+func TestAbandonedRenewalsAreBounded(t *testing.T) {
+	t.Parallel()
+	var reads stall[*pb.TxnRequest]
+	b := shared(t).dial(reads.option())
+	leases := acquireMany(t, b, 64)
+	reads.on.Store(true)
+	for range 40 {
+		wantIs(t, b.ExtendBatch(within(t, 20*time.Millisecond), leases)[0].Err, context.DeadlineExceeded)
+	}
+	if n := reads.received.Load(); n > 16 {
+		t.Errorf("%d reads were sent during the stall, want at most 16", n)
+	}
+	close(reads.resumed)
+	must(t, b.ExtendBatch(t.Context(), leases)[0].Err)
+}
+
+func TestOnlyDefiniteRefusalsMatchErrRefused(t *testing.T) {
+	t.Parallel()
+	var on atomic.Bool
+	replies := make(chan error, 2)
+	b := shared(t).dial(intercept(&on, func(context.Context, *pb.TxnRequest, sender) error { return <-replies }))
+	on.Store(true)
+	for _, test := range []struct {
+		replies []error
+		refused bool
+	}{
+		{[]error{rpctypes.ErrGRPCPermissionDenied}, true},
+		{[]error{rpctypes.ErrGRPCRequestTooManyRequests, rpctypes.ErrGRPCPermissionDenied}, true},
+		{[]error{errReplyLost, rpctypes.ErrGRPCPermissionDenied}, false},
+		{[]error{rpctypes.ErrGRPCNoSpace}, false},
+	} {
+		for _, reply := range test.replies {
+			replies <- reply
+		}
+		if err := errOf(b.Acquire(t.Context(), try("k"))); err == nil || errors.Is(err, locker.ErrRefused) != test.refused {
+			t.Errorf("after %v: got %v, want ErrRefused = %t", test.replies, err, test.refused)
+		}
+	}
+}

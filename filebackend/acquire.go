@@ -4,15 +4,9 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"time"
 
 	"github.com/locker/locker"
-)
-
-// How often a waiter reads the state file without being woken.
-const (
-	pollWatched   = time.Second           // in case a notification is lost
-	pollUnwatched = 50 * time.Millisecond // when the system has no file watches left
+	"github.com/locker/locker/internal/backend"
 )
 
 var errWithdrawn = errors.New("the request was already released or withdrawn; use a new ID")
@@ -26,15 +20,16 @@ func (b *Backend) Acquire(ctx context.Context, req locker.Request) (lease locker
 		if b.sweeper.claim() {
 			b.gate.Go(b.sweeper.sweep)
 		}
+		var wake <-chan struct{}
 		if needsMailbox(req) {
-			b.mail.add(req)
+			wake = b.subs.add(req)
 		}
-		g, err := b.wait(ctx, req)
+		g, err := b.acquire(ctx, req, wake)
 		if err != nil {
-			b.mail.remove(req.ID)
+			b.subs.remove(req.ID)
 			return err
 		}
-		b.mail.granted(req.ID)
+		b.subs.granted(ctx, req.ID)
 		lease = locker.Lease{
 			Key: req.Key, ID: req.ID, Holder: req.Holder, Token: g.Token, TTL: g.TTL,
 			Start: g.start(), State: &leaseState{owner: b},
@@ -46,86 +41,53 @@ func (b *Backend) Acquire(ctx context.Context, req locker.Request) (lease locker
 
 func needsMailbox(req locker.Request) bool { return !req.NoWait || req.Lost != nil }
 
-// wait blocks until req is granted.
-func (b *Backend) wait(ctx context.Context, req locker.Request) (*grant, error) {
-	for {
-		if needsMailbox(req) {
-			if err := b.mail.open(); err != nil {
-				return nil, err
-			}
+// acquire blocks until req is granted. It submits req again whenever it loses its place.
+func (b *Backend) acquire(ctx context.Context, req locker.Request, wake <-chan struct{}) (*grant, error) {
+	for queued := false; ; queued = true {
+		s, err := b.submit(ctx, req)
+		switch {
+		case err != nil && !queued && !errors.Is(err, locker.ErrHeld):
+			return nil, backend.Refused(err) // the request was neither granted nor queued
+		case err != nil:
+			return nil, err
+		case s.heldBy(req.ID):
+			return s.grantOf(req.ID), nil
 		}
-		g, pos, err := b.grantOrQueue(ctx, req)
-		if err != nil || g != nil {
-			return g, err
+		b.subs.listen()
+		w := &waiter{dir: b.dir, req: req, wake: wake}
+		g, err := w.wait(ctx, s)
+		if err != nil {
+			return nil, fmt.Errorf("%w while waiting: %w", err, w.held)
 		}
-		b.mail.listen()
-		for pos != nil {
-			s, err := b.poll(ctx, req, pos.delay(b.mail.watched()))
-			if err != nil {
-				return nil, fmt.Errorf("%w while waiting: %w", err, pos.held)
-			}
-			now := bootNow()
-			if s.heldAt(now) && s.heldBy(req.ID) {
-				return s.Holder, nil
-			}
-			// There is no position if the holder's lease has expired, if req was granted and has
-			// expired, or if the file was deleted. The outer loop then submits req again.
-			pos = s.position(req.ID, now)
+		if g != nil {
+			return g, nil
 		}
 	}
 }
 
-// grantOrQueue grants the key to req if it is free, and queues req otherwise. It is idempotent.
-func (b *Backend) grantOrQueue(ctx context.Context, req locker.Request) (g *grant, pos *position, err error) {
+// submit grants the key to req if it can, and queues req otherwise. It returns the new state,
+// and is idempotent.
+func (b *Backend) submit(ctx context.Context, req locker.Request) (s *state, err error) {
+	e := entry{ID: req.ID, Label: req.Holder, TTL: max(req.TTL, locker.MinTTL), Shared: req.Shared}
+	if needsMailbox(req) {
+		if e.Mailbox, err = b.subs.address(); err != nil {
+			return nil, err
+		}
+	}
 	err = b.dir.update(ctx, req.Key, func(t *txn) error {
-		e := entry{ID: req.ID, Label: req.Holder, TTL: max(req.TTL, locker.MinTTL), Mailbox: b.mail.name()}
-		if b.finished.Has(req.ID) {
-			return errWithdrawn
-		}
-		if t.Holder == nil {
-			if err := t.grant(ctx, e); err != nil {
-				return err
-			}
-		}
+		s = t.state
 		switch {
+		case b.finished.Has(req.ID):
+			return errWithdrawn
 		case t.heldBy(req.ID):
-			g = t.Holder
+		case t.admits(e) && len(t.Queue) == 0:
+			return t.grant(ctx, e)
 		case req.NoWait:
 			return t.heldError(t.now)
 		default:
 			t.enqueue(e)
-			pos = t.position(req.ID, t.now)
 		}
 		return nil
 	})
-	return g, pos, err
-}
-
-// poll reads the lock's state after delay, or sooner if req is notified.
-func (b *Backend) poll(ctx context.Context, req locker.Request, delay time.Duration) (*state, error) {
-	timer := time.NewTimer(delay)
-	defer timer.Stop()
-	select {
-	case <-b.mail.wake(req.ID):
-	case <-timer.C:
-	case <-ctx.Done():
-		return nil, ctx.Err()
-	}
-	return b.dir.read(ctx, req.Key)
-}
-
-// position is a waiter's last known place in the queue.
-type position struct {
-	held  *locker.HeldError
-	index int
-}
-
-// delay returns the time until the next poll. Expiry sends no notification, so waiters also poll
-// when the holder's lease ends. They are staggered so that the first one does the handoff.
-func (p *position) delay(watched bool) time.Duration {
-	interval := pollWatched
-	if !watched {
-		interval = pollUnwatched
-	}
-	return min(interval, p.held.Remaining+time.Duration(min(p.index, 15))*2*time.Millisecond)
+	return s, err
 }

@@ -31,6 +31,11 @@ func (b *Backend) holding(s *state) locker.Holding {
 	if now := bootNow(); s.heldAt(now) {
 		h.ID, h.Holder, h.Token = s.Holder.ID, s.Holder.Label, s.Holder.Token
 		h.Since, h.Remaining = time.UnixMicro(s.Holder.Since), s.Holder.Until-now
+		for _, g := range s.grants() {
+			if g.Shared && g.Until > now {
+				h.Readers++
+			}
+		}
 	}
 	return h
 }
@@ -42,12 +47,14 @@ func (b *Backend) Break(ctx context.Context, held locker.Holding) error {
 			return locker.ErrLost // an update would create the directory
 		}
 		return b.dir.update(ctx, held.Key, func(t *txn) error {
-			if t.Holder == nil || held.Token == 0 || t.Holder.Token != held.Token {
-				return locker.ErrLost
+			for _, g := range t.grants() {
+				if g.Token == held.Token {
+					t.notify = append(t.notify, g.entry)
+					t.free(func(other grant) bool { return other.ID == g.ID })
+					return nil
+				}
 			}
-			t.notify = append(t.notify, t.Holder.entry)
-			t.free()
-			return nil
+			return locker.ErrLost
 		})
 	})
 }

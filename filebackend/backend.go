@@ -23,7 +23,7 @@ const name = "file"
 // Backend is a [locker.Locker] that stores locks in a directory. It is safe for concurrent use.
 type Backend struct {
 	dir      *directory
-	mail     *mailbox
+	subs     *subscriptions
 	sweeper  sweeper
 	gate     *backend.Gate
 	finished backend.Finished // in memory, because only its own process can deliver a request late
@@ -36,17 +36,17 @@ type Backend struct {
 // If the directory is missing, the first Acquire creates it. Its parent must exist.
 func New(ctx context.Context, path string) (*Backend, error) {
 	if err := ctx.Err(); err != nil {
-		return nil, backend.Wrap(name, "open", "", err)
+		return nil, wrap("open", "", err)
 	}
 	dir, err := openDirectory(path)
 	if err != nil {
-		return nil, backend.Wrap(name, "open", "", err)
+		return nil, wrap("open", "", err)
 	}
-	b := &Backend{dir: dir, mail: newMailbox(dir), sweeper: sweeper{dir: dir}, gate: backend.NewGate()}
+	b := &Backend{dir: dir, subs: newSubscriptions(dir), sweeper: sweeper{dir: dir}, gate: backend.NewGate()}
 	b.close = sync.OnceValue(func() error {
 		b.gate.Close()
 		b.gate.Wait()
-		b.mail.close()
+		b.subs.close()
 		return dir.close()
 	})
 	return b, nil
@@ -58,13 +58,14 @@ func (b *Backend) Capabilities() locker.Capabilities {
 	return locker.Capabilities{
 		Backend:     name,
 		MinTTL:      locker.MinTTL,
-		Expiry:      50 * time.Millisecond, // see position.delay
+		Expiry:      50 * time.Millisecond, // see waiter.delay
 		EarlyFree:   0,                     // a reboot ends the holders too
 		Fair:        true,
 		Notifies:    true,
 		Fencing:     locker.FencingCrash,
 		ReportsLoss: true,
 		Labels:      true,
+		Shared:      true,
 	}
 }
 
@@ -83,7 +84,7 @@ func (b *Backend) call(ctx context.Context, op, key string, f func(context.Conte
 	if errors.Is(err, locker.ErrClosed) {
 		return locker.ErrClosed
 	}
-	return backend.Wrap(name, op, key, err)
+	return wrap(op, key, err)
 }
 
 // leaseState is the State of a [locker.Lease].

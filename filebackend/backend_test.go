@@ -18,20 +18,16 @@ import (
 
 	"github.com/locker/locker"
 	"github.com/locker/locker/filebackend"
+	"github.com/locker/locker/internal/servertest"
 )
 
 func request(key string) locker.Request {
 	return locker.Request{Key: key, ID: rand.Text(), TTL: time.Minute, NoWait: true, Holder: "a test"}
 }
 
-func acquire(t *testing.T, l locker.Locker, req locker.Request) locker.Lease {
-	t.Helper()
-	lease, err := l.Acquire(t.Context(), req)
-	if err != nil {
-		t.Fatalf("acquire %q: %v", req.Key, err)
-	}
-	return lease
-}
+var acquire = servertest.Acquire
+
+var must = servertest.Must
 
 // files are the names of what is in the folder of this boot, without what belongs to no lock.
 func files(t *testing.T, folder string) (names []string) {
@@ -48,14 +44,7 @@ func files(t *testing.T, folder string) (names []string) {
 	return names
 }
 
-func eventually(t *testing.T, what string, cond func() bool) {
-	t.Helper()
-	for over := time.Now().Add(10 * time.Second); !cond(); time.Sleep(2 * time.Millisecond) {
-		if time.Now().After(over) {
-			t.Fatalf("still not true: %s", what)
-		}
-	}
-}
+var eventually = servertest.Eventually
 
 func TestNothingStaysInTheFolder(t *testing.T) {
 	folder := t.TempDir()
@@ -137,9 +126,8 @@ func TestTokensGrowAfterTheFolderWasDeleted(t *testing.T) {
 		}
 	}()
 	eventually(t, "the waiter waits", func() bool { h, err := b.Inspect(t.Context(), "job"); return err == nil && h.Waiters == 1 })
-	if err := os.RemoveAll(folder); err != nil {
-		t.Fatal(err)
-	}
+	// The rename is atomic. RemoveAll alone fails if the waiter creates files meanwhile.
+	must(t, errors.Join(os.Rename(folder, folder+".gone"), os.RemoveAll(folder+".gone")))
 	if _, err := b.Extend(t.Context(), lease); !errors.Is(err, locker.ErrLost) {
 		t.Errorf("Extend of a lock whose folder is gone: %v, want ErrLost", err)
 	}

@@ -42,11 +42,19 @@ func bootNow() time.Duration {
 	return now
 }
 
-// makeBoot creates the boot directory. It sets the permissions under a temporary name, so that
-// other users never find a directory they cannot write to.
+// makeBoot creates the boot directory.
 func (d *directory) makeBoot() error {
-	if _, err := os.Lstat(d.boot); err == nil {
-		return d.checkBoot()
+	if err := d.makeShared(d.boot); err != nil {
+		return err
+	}
+	return d.checkBoot()
+}
+
+// makeShared creates a subdirectory, unless something has its name. It sets the permissions under a
+// temporary name, so that other users never find a directory they cannot write to.
+func (d *directory) makeShared(path string) error {
+	if _, err := os.Lstat(path); err == nil {
+		return nil
 	}
 	temp := filepath.Join(d.path, newPrefix+strings.ToLower(rand.Text()))
 	if err := os.Mkdir(temp, 0o777); err != nil {
@@ -54,14 +62,14 @@ func (d *directory) makeBoot() error {
 	}
 	err := d.shareSubdir(temp)
 	if err == nil {
-		err = os.Rename(temp, d.boot) // can replace only an empty directory
+		err = os.Rename(temp, path) // can replace only an empty directory
 	}
 	if err == nil {
 		return nil
 	}
 	_ = os.Remove(temp)
-	if _, err := os.Lstat(d.boot); err == nil {
-		return d.checkBoot() // another process created it
+	if _, err := os.Lstat(path); err == nil {
+		return nil // another process created it
 	}
 	return err
 }

@@ -114,10 +114,10 @@ func (d *directory) prepare() error {
 	if err == nil || errors.Is(err, fs.ErrExist) {
 		err = d.makeBoot()
 	}
-	if err != nil {
-		return fmt.Errorf("%w; %s", err, useWritable)
+	if err == nil || isExhaustion(err) {
+		return err
 	}
-	return nil
+	return fmt.Errorf("%w; %s", err, useWritable)
 }
 
 func makePrivate(path string) error {

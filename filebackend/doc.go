@@ -11,20 +11,21 @@
 //
 // # Guarantees
 //
-// Waiters are served in order of arrival, and dead waiters are skipped. A dead holder's lock is
-// freed when its TTL ends or the host reboots. Fencing tokens keep increasing across crashes and
-// reboots. [Guard] checks them when you write files.
+// Waiters are served in order of arrival, and dead waiters are skipped. Readers share a lock, but
+// do not pass a waiting writer. A dead holder's lock is freed when its TTL ends or the host
+// reboots. Fencing tokens keep increasing across crashes and reboots. [Guard] checks them when you
+// write files.
 //
 // All processes must share one kernel and its clock. Network file systems, directories shared with
 // virtual machines, and time namespaces are refused where they can be detected.
 //
 // # Implementation
 //
-// Each held lock is a state file that lists the holder and the waiters. A process updates it under
+// Each held lock is a state file that lists the holders and the waiters. A process updates it under
 // flock(2) and commits with one rename or unlink, so a killed process leaves either the old state
 // or the new one. The releasing process grants the lock to the first waiter and wakes it through a
 // file that the waiter watches.
 //
-// See docs/files.md in the repository for permissions, limits and the stored format, and
-// docs/platforms.md for what is tested on each system.
+// See docs/files.md in the repository for permissions and limits, docs/formats.md for the stored
+// format, and docs/platforms.md for what is tested on each system.
 package filebackend

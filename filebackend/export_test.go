@@ -3,9 +3,16 @@
 package filebackend
 
 import (
+	"bytes"
 	"context"
+	"crypto/rand"
+	"encoding/json"
 	"path/filepath"
+	"syscall"
 	"testing"
+	"time"
+
+	"github.com/fsnotify/fsnotify"
 )
 
 // Reboot makes folders that are opened from now on believe that the host was started again.
@@ -14,18 +21,69 @@ func Reboot(t *testing.T) {
 	bootID = func() (string, error) { return "00000000-0000-4000-8000-000000000000", nil }
 }
 
-// Deafen takes the file events from a Backend, as a system does that has none left.
+// Deafen stops a Backend from reading its mailbox, so that all notifications are lost.
 func Deafen(t *testing.T, b *Backend) {
-	if err := b.mail.open(); err != nil {
+	if _, err := b.subs.address(); err != nil {
 		t.Fatal(err)
 	}
-	b.mail.listen()
-	b.mail.mu.Lock()
-	defer b.mail.mu.Unlock()
-	if err := b.mail.watcher.Remove(b.mail.file.Name()); err != nil {
+	b.subs.box.cancel()
+	<-b.subs.box.done
+}
+
+// NoWatches simulates a system that has no file watches left. The test must not be parallel.
+func NoWatches(t *testing.T) {
+	t.Cleanup(func() { newWatcher = fsnotify.NewWatcher })
+	newWatcher = func() (*fsnotify.Watcher, error) { return nil, syscall.EMFILE }
+}
+
+// Crowd queues n requests for a held key. They count as alive for as long as b is open.
+func Crowd(t *testing.T, b *Backend, key string, n int) {
+	mailbox, err := b.subs.address()
+	if err == nil {
+		err = b.dir.update(t.Context(), key, func(t *txn) error {
+			for range n {
+				t.enqueue(entry{ID: rand.Text(), Label: "a test", TTL: time.Hour, Mailbox: mailbox})
+			}
+			return nil
+		})
+	}
+	if err != nil {
 		t.Fatal(err)
 	}
 }
+
+// Expire ends the lease of key without telling anybody.
+func Expire(ctx context.Context, b *Backend, key string) error {
+	s, err := b.dir.read(ctx, key)
+	if err != nil {
+		return err
+	}
+	s.Holder.Until = bootNow()
+	return (&txn{state: s, dir: b.dir, path: b.dir.stateFile(key), dirty: true}).commit()
+}
+
+// RewriteWithoutReaders rewrites the state of key as a release without shared leases does. It keeps
+// only the fields that such a release knows. If handOff is set, it first grants the lock to the
+// first waiter.
+func RewriteWithoutReaders(b *Backend, key string, handOff bool) error {
+	path := b.dir.stateFile(key)
+	text, err := readFile(path)
+	if err != nil {
+		return err
+	}
+	s := new(state)
+	if err := json.Unmarshal(text[bytes.IndexByte(text, '\n'):], s); err != nil {
+		return err
+	}
+	if handOff {
+		next := s.Queue[0]
+		s.Holder, s.Queue = &grant{entry: next, Token: 1, Until: bootNow() + next.TTL}, s.Queue[1:]
+	}
+	return (&txn{state: s, dir: b.dir, path: path, dirty: true}).commit()
+}
+
+// Deliver notifies a request and waits until the notification is handled.
+func Deliver(ctx context.Context, b *Backend, id string) { b.subs.deliver(ctx, id) }
 
 // Sweep sweeps now.
 func Sweep(b *Backend) { b.sweeper.sweep(context.Background()) }

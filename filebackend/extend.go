@@ -21,13 +21,12 @@ func (b *Backend) Extend(ctx context.Context, lease locker.Lease) (locker.Lease,
 			if !t.heldBy(lease.ID) {
 				return locker.ErrLost
 			}
-			t.renew(lease.TTL)
-			lease.Start = t.Holder.start()
+			lease.Start = t.renew(lease.ID, lease.TTL)
 			return nil
 		})
 	})
 	if errors.Is(err, locker.ErrLost) {
-		b.mail.remove(lease.ID)
+		b.subs.remove(lease.ID)
 	}
 	if err != nil {
 		return locker.Lease{}, err

@@ -1,21 +1,13 @@
 package filebackend
 
 import (
+	"crypto/rand"
 	"errors"
-	"fmt"
 	"io"
 	"io/fs"
 	"os"
 	"path/filepath"
 )
-
-// damageError reports directory contents that an operator must repair.
-type damageError struct{ error }
-
-func isDamage(err error) bool {
-	_, ok := errors.AsType[damageError](err)
-	return ok
-}
 
 // sharedMode returns the permissions that files must give to group and others. If they can write
 // to the directory, the umask of a file's creator must not lock them out.
@@ -41,32 +33,52 @@ func (d *directory) shareSubdir(path string) error {
 	if err != nil {
 		return err
 	}
+	inheritOwner(d.path, sub)
 	if d.sharedMode() != 0 {
 		var parent fs.FileInfo
 		if parent, err = os.Stat(d.path); err == nil {
+			// Without the sticky bit, because users replace each other's files.
 			err = sub.Chmod(parent.Mode() & (fs.ModePerm | fs.ModeSetgid))
 		}
 	}
-	inheritOwner(d.path, sub)
 	return errors.Join(err, sub.Close())
 }
 
 // create opens or creates a file, and makes it writable for everyone who can write to d.
 func (d *directory) create(path string, flags int) (*os.File, error) {
 	file, err := openFile(path, flags|os.O_CREATE, 0o666)
-	if errors.Is(err, fs.ErrPermission) {
-		return nil, fmt.Errorf("%w; %s", err, useWritable)
+	if errors.Is(err, fs.ErrPermission) && flags&os.O_EXCL == 0 {
+		// In a sticky directory, Linux may refuse O_CREAT for another user's file.
+		if existing, err := openFile(path, flags, 0); err == nil {
+			return existing, nil
+		}
 	}
 	if err != nil {
-		return nil, err
+		return nil, explainDenied(path, err)
 	}
-	inheritOwner(d.path, file)
-	if shared := d.sharedMode(); shared != 0 {
+	shared := d.sharedMode()
+	if shared != 0 || os.Geteuid() == 0 {
+		inheritOwner(d.path, file)
+	}
+	if shared != 0 {
 		if info, err := file.Stat(); err == nil && info.Mode().Perm()&shared != shared {
 			_ = file.Chmod(info.Mode().Perm() | shared) // only the creator can, and needs to
 		}
 	}
 	return file, nil
+}
+
+// openPermanent opens or creates a file that other users may open at any moment. In a shared
+// directory, the file gets its name only when it has its permissions.
+func (d *directory) openPermanent(path string) (*os.File, error) {
+	if d.sharedMode() != 0 && isMissing(path) {
+		temp := path + "." + rand.Text() + tempSuffix
+		if d.writeFile(temp, nil) == nil {
+			_ = os.Link(temp, path) // fails if another process was first, or there are no hard links
+			_ = os.Remove(temp)
+		}
+	}
+	return d.create(path, os.O_RDWR)
 }
 
 func (d *directory) writeFile(path string, data []byte) error {
@@ -78,22 +90,42 @@ func (d *directory) writeFile(path string, data []byte) error {
 	return errors.Join(err, file.Close())
 }
 
-// writeDurably atomically replaces path, by way of temp. The result survives a crash of the host.
-func (d *directory) writeDurably(path, temp string, data []byte) error {
+// writeDurably replaces path with data, which must fit in a disk sector and be no shorter than the
+// old content. The result survives a crash of the host.
+func (d *directory) writeDurably(path string, data []byte) error {
+	temp := path + tempSuffix
 	_ = os.Remove(temp) // left by a killed process
 	file, err := d.create(temp, os.O_WRONLY|os.O_TRUNC)
+	if err == nil {
+		err = replaceDurably(path, file, data)
+	}
+	if !errors.Is(err, fs.ErrPermission) {
+		return err
+	}
+	// In a sticky directory only the file's owner can replace it. Overwriting one sector is atomic.
+	if file, err = d.create(path, os.O_WRONLY); err != nil {
+		return err
+	}
+	return writeAndSync(file, data)
+}
+
+// replaceDurably writes data to temp, closes it, and atomically moves it to path.
+func replaceDurably(path string, temp *os.File, data []byte) error {
+	err := writeAndSync(temp, data)
+	if err == nil {
+		err = os.Rename(temp.Name(), path)
+	}
 	if err != nil {
-		return err
-	}
-	_, err = file.Write(data)
-	if err := errors.Join(err, file.Sync(), file.Close()); err != nil {
-		_ = os.Remove(temp)
-		return err
-	}
-	if err := os.Rename(temp, path); err != nil {
+		_ = os.Remove(temp.Name())
 		return err
 	}
 	return syncDir(filepath.Dir(path))
+}
+
+// writeAndSync also closes the file.
+func writeAndSync(file *os.File, data []byte) error {
+	_, err := file.Write(data)
+	return errors.Join(err, file.Sync(), file.Close())
 }
 
 func syncDir(path string) error {
@@ -102,6 +134,11 @@ func syncDir(path string) error {
 		return err
 	}
 	return errors.Join(dir.Sync(), dir.Close())
+}
+
+func isMissing(path string) bool {
+	_, err := os.Lstat(path)
+	return errors.Is(err, fs.ErrNotExist)
 }
 
 // readFile is os.ReadFile with the precautions of openFile.

@@ -42,16 +42,46 @@ func (g *Guard) Read(ctx context.Context, file string, token uint64) (value []by
 //
 // A successful write survives a crash of the host. After any other error, the file has either its
 // old or its new content.
+//
+// The file keeps its permission bits, and its owner and group if this user may set them. If the
+// group changes, it gets no more access than others have. A new file gets mode 0666 less the umask.
 func (g *Guard) Set(ctx context.Context, file string, value []byte, token uint64) error {
 	return g.fenced(ctx, file, token, func(path, temp string) error {
-		return new(directory).writeDurably(path, temp, value) // no sharing: the umask applies
+		replacement, err := createLike(temp, path)
+		if err != nil {
+			return err
+		}
+		return replaceDurably(path, replacement, value)
 	})
+}
+
+// createLike creates temp with the permissions of the file at path, if there is one.
+func createLike(temp, path string) (*os.File, error) {
+	const flags = os.O_WRONLY | os.O_CREATE | os.O_EXCL
+	_ = os.Remove(temp) // left by a killed process
+	old, err := os.Stat(path)
+	if errors.Is(err, fs.ErrNotExist) {
+		return openFile(temp, flags, 0o666)
+	}
+	if err != nil {
+		return nil, err
+	}
+	file, err := openFile(temp, flags, 0o600) // private until it has the right group
+	if err != nil {
+		return nil, err
+	}
+	mode := old.Mode().Perm()
+	if !copyOwner(file, old) {
+		mode &= 0o707 | mode<<3
+	}
+	_ = file.Chmod(mode) // fails only on a file system without permissions
+	return file, nil
 }
 
 // fenced checks and records token, then calls do with the file's path and a temporary path.
 func (g *Guard) fenced(ctx context.Context, file string, token uint64, do func(path, temp string) error) error {
 	fail := func(err error) error {
-		return &locker.Error{Op: "guard", Key: file, Backend: name, Err: err}
+		return wrap("guard", file, err)
 	}
 	if token == 0 {
 		return fail(errors.New("invalid token 0"))
@@ -86,7 +116,7 @@ func (g *Guard) fenced(ctx context.Context, file string, token uint64, do func(p
 // It needs no lock. Use [Guard.Read] if you intend to write the value back.
 func (g *Guard) Get(ctx context.Context, file string) (value []byte, token uint64, err error) {
 	fail := func(err error) ([]byte, uint64, error) {
-		return nil, 0, &locker.Error{Op: "guard", Key: file, Backend: name, Err: err}
+		return nil, 0, wrap("guard", file, err)
 	}
 	fence, err := g.open(ctx, file)
 	if err != nil {

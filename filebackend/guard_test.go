@@ -9,6 +9,8 @@ import (
 	"strings"
 	"testing"
 
+	"golang.org/x/sys/unix"
+
 	"github.com/locker/locker"
 	"github.com/locker/locker/filebackend"
 )
@@ -94,6 +96,26 @@ func TestGuardReservedNamesInUpperCase(t *testing.T) {
 	for _, file := range []string{".report.TOKEN", ".report.token.TMP"} {
 		if err := guard.Set(t.Context(), file, nil, 1); (err != nil) != filebackend.FoldsCase {
 			t.Errorf("Set(%q) = %v, want an error: %t", file, err, filebackend.FoldsCase)
+		}
+	}
+}
+
+func TestGuardKeepsModeAndOwner(t *testing.T) {
+	t.Parallel()
+	folder := t.TempDir()
+	path := filepath.Join(folder, "report")
+	must(t, os.WriteFile(path, nil, 0o600))
+	if os.Getuid() == 0 {
+		must(t, os.Chown(path, 50001, 54321))
+	}
+	for _, mode := range []os.FileMode{0o600, 0o666, 0o750, 0o400} {
+		var before, after unix.Stat_t
+		must(t, errors.Join(os.Chmod(path, mode), unix.Stat(path, &before)))
+		must(t, filebackend.NewGuard(folder).Set(t.Context(), "report", []byte("new"), 1))
+		must(t, unix.Stat(path, &after))
+		if after.Mode != before.Mode || after.Uid != before.Uid || after.Gid != before.Gid {
+			t.Errorf("Set changed mode %o and owner %d:%d to %o and %d:%d",
+				before.Mode, before.Uid, before.Gid, after.Mode, after.Uid, after.Gid)
 		}
 	}
 }

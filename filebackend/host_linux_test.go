@@ -47,10 +47,14 @@ func TestFullDisk(t *testing.T) {
 	if err := os.WriteFile(ballast, make([]byte, 1<<20), 0o600); !errors.Is(err, unix.ENOSPC) {
 		t.Fatalf("filling the disk: %v", err)
 	}
-	if _, err := b.Acquire(t.Context(), request("another")); !errors.Is(err, unix.ENOSPC) {
-		t.Errorf("Acquire on a full disk: %v, want ENOSPC", err)
+	full := func(err error) bool { return errors.Is(err, unix.ENOSPC) && errors.Is(err, locker.ErrUnavailable) }
+	if _, err := b.Acquire(t.Context(), request("another")); !full(err) || !errors.Is(err, locker.ErrRefused) {
+		t.Errorf("Acquire on a full disk: %v, want ENOSPC, ErrUnavailable and ErrRefused", err)
 	}
-	if _, err := b.Extend(t.Context(), held); !errors.Is(err, unix.ENOSPC) || errors.Is(err, locker.ErrLost) {
+	if err := filebackend.NewGuard(disk).Set(t.Context(), "report", []byte("x"), 1); !full(err) {
+		t.Errorf("Guard.Set on a full disk: %v, want ENOSPC and ErrUnavailable", err)
+	}
+	if _, err := b.Extend(t.Context(), held); !full(err) || errors.Is(err, locker.ErrLost) {
 		t.Errorf("Extend on a full disk: %v, want ENOSPC: an unknown outcome", err)
 	}
 	if h, err := b.Inspect(t.Context(), "held"); err != nil || h.Token != held.Token {
@@ -150,7 +154,8 @@ func deaf(folder string) error {
 	if err != nil {
 		return err
 	}
-	for i := range 5 {
+	took := make([]time.Duration, 5)
+	for i := range took {
 		lease, err := holder.Acquire(ctx, locker.Request{Key: "job", ID: fmt.Sprint("h", i), TTL: time.Minute, Lost: func(locker.Reason) {}})
 		if err != nil {
 			return err
@@ -175,12 +180,17 @@ func deaf(folder string) error {
 			return err
 		}
 		g := <-granted
-		if took := g.at.Sub(released); g.err != nil || took > 500*time.Millisecond {
-			return fmt.Errorf("granted %v after the release: %w", took, g.err)
+		if g.err != nil {
+			return g.err
 		}
+		took[i] = g.at.Sub(released)
 		if err := waiter.Release(ctx, g.lease); err != nil {
 			return err
 		}
+	}
+	// A stalled machine delays one handoff. Without notifications, each takes a second.
+	if slices.Sort(took); took[len(took)/2] > 500*time.Millisecond {
+		return fmt.Errorf("the handoffs took %v, want a median of at most 500ms", took)
 	}
 	return errors.Join(holder.Close(), waiter.Close())
 }

@@ -23,4 +23,6 @@ func checkWritable(string) error         { return errPlatform }
 func ownedByOther(string) (bool, error)  { return false, errPlatform }
 func inheritOwner(string, *os.File)      {}
 
+func copyOwner(*os.File, fs.FileInfo) bool { return false }
+
 func openFile(string, int, fs.FileMode) (*os.File, error) { return nil, errPlatform }

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"io/fs"
 	"os"
+	"syscall"
 
 	"golang.org/x/sys/unix"
 )
@@ -50,17 +51,29 @@ func ownedByOther(path string) (bool, error) {
 	return int(stat.Uid) != os.Geteuid(), nil
 }
 
-// inheritOwner gives a file that root just created to the owner of dir, who would otherwise be
-// locked out. It skips a file with content or a second link, which may have been planted.
+// inheritOwner keeps a file that this user just created from locking out the other users of dir.
+// Root gives it to the owner of dir. If the group of dir can write there, the file gets that group,
+// as with the setgid bit. A file with content or a second link may have been planted, and is skipped.
 func inheritOwner(dir string, created *os.File) {
 	var parent, file unix.Stat_t
-	if os.Geteuid() != 0 || unix.Stat(dir, &parent) != nil || parent.Uid == 0 ||
-		unix.Fstat(int(created.Fd()), &file) != nil || file.Uid != 0 {
+	if unix.Stat(dir, &parent) != nil || unix.Fstat(int(created.Fd()), &file) != nil ||
+		int(file.Uid) != os.Geteuid() {
 		return
 	}
-	if file.Mode&unix.S_IFMT == unix.S_IFDIR || file.Nlink == 1 && file.Size == 0 {
+	switch {
+	case file.Mode&unix.S_IFMT != unix.S_IFDIR && (file.Nlink != 1 || file.Size != 0):
+	case file.Uid == 0 && parent.Uid != 0:
 		_ = created.Chown(int(parent.Uid), int(parent.Gid))
+	case parent.Mode&unix.S_IWGRP != 0 && file.Gid != parent.Gid:
+		_ = created.Chown(-1, int(parent.Gid)) // fails unless this user is a member
 	}
+}
+
+// copyOwner gives file the owner and group of old, as far as this user may. It reports whether the
+// file has that group.
+func copyOwner(file *os.File, old fs.FileInfo) bool {
+	stat, ok := old.Sys().(*syscall.Stat_t)
+	return ok && (file.Chown(int(stat.Uid), int(stat.Gid)) == nil || file.Chown(-1, int(stat.Gid)) == nil)
 }
 
 // checkWritable returns an error unless this user can create files in dir.

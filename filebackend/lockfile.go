@@ -82,13 +82,13 @@ func (l *lockFile) open() (err error) {
 	if l.file != nil {
 		return nil
 	}
-	if l.file, err = l.dir.create(l.path, os.O_RDWR); !errors.Is(err, fs.ErrNotExist) {
+	if l.file, err = l.dir.openPermanent(l.path); !errors.Is(err, fs.ErrNotExist) {
 		return err
 	}
 	if err := l.dir.prepare(); err != nil {
 		return err
 	}
-	l.file, err = l.dir.create(l.path, os.O_RDWR)
+	l.file, err = l.dir.openPermanent(l.path)
 	return err
 }
 

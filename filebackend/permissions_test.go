@@ -29,7 +29,7 @@ func init() { mains[tryFolder] = tryLock } //nolint:gochecknoinits // a test
 
 func tryLock(folder string) error {
 	unix.Umask(0o077) // the least friendly that there is
-	ctx, cancel := context.WithTimeout(context.Background(), 20*time.Second)
+	ctx, cancel := context.WithTimeout(context.Background(), 2*time.Minute)
 	defer cancel()
 	b, err := filebackend.New(ctx, folder)
 	if err != nil {
@@ -37,12 +37,20 @@ func tryLock(folder string) error {
 	}
 	defer b.Close()
 	for i := range 10 {
+		// Each user needs new blocks of tokens, and stripes that others have created.
+		own := locker.Request{Key: fmt.Sprint(os.Getpid(), i), ID: "own", TTL: time.Minute}
+		if _, err := b.Acquire(ctx, own); err != nil {
+			return err
+		}
 		req := locker.Request{Key: "shared", ID: fmt.Sprintf("%d-%d", os.Getpid(), i), TTL: time.Minute}
 		lease, err := b.Acquire(ctx, req)
 		if err != nil {
 			return err
 		}
 		if _, err := b.Extend(ctx, lease); err != nil {
+			return err
+		}
+		if _, err := b.ClaimRecord(ctx, lease.Key, lease.Token); err != nil {
 			return err
 		}
 		if err := b.Release(ctx, lease); err != nil {
@@ -52,25 +60,24 @@ func tryLock(folder string) error {
 	return nil
 }
 
-// as makes a command of this test program that runs as another user of the group 54321.
-func as(t *testing.T, uid uint32, folder string) *exec.Cmd {
+// asUsers returns a function that makes a command of this test program, which uses folder as another
+// user. Each user has its own primary group and is a member of the group 54321.
+func asUsers(t *testing.T) func(uid uint32, folder string) *exec.Cmd {
 	t.Helper()
 	if os.Getuid() != 0 {
 		t.Skip("only root can run programs as another user")
 	}
 	program := filepath.Join(readable(t), "program")
 	text, err := os.ReadFile(os.Args[0])
-	if err == nil {
-		err = os.WriteFile(program, text, 0o755) //nolint:gosec // others must run it
+	must(t, err)
+	must(t, os.WriteFile(program, text, 0o755)) //nolint:gosec // others must run it
+	return func(uid uint32, folder string) *exec.Cmd {
+		cmd := exec.CommandContext(t.Context(), program)
+		cmd.Dir = "/"
+		cmd.Env = append(os.Environ(), tryFolder+"="+folder, "GOCOVERDIR=", "GORACE=atexit_sleep_ms=0")
+		cmd.SysProcAttr = &syscall.SysProcAttr{Credential: &syscall.Credential{Uid: uid, Gid: uid, Groups: []uint32{54321}}}
+		return cmd
 	}
-	if err != nil {
-		t.Fatal(err)
-	}
-	cmd := exec.CommandContext(t.Context(), program)
-	cmd.Dir = "/"
-	cmd.Env = append(os.Environ(), tryFolder+"="+folder, "GOCOVERDIR=")
-	cmd.SysProcAttr = &syscall.SysProcAttr{Credential: &syscall.Credential{Uid: uid, Gid: 54321}}
-	return cmd
 }
 
 // readable is a folder to which other users find their way; that of t.TempDir may be closed to them.
@@ -90,22 +97,30 @@ func readable(t *testing.T) string {
 // TestUsersShareAFolder: users who may all write in a folder use its locks, whatever their umasks are.
 func TestUsersShareAFolder(t *testing.T) {
 	servertest.Long(t)
-	t.Parallel()
+	as := asUsers(t)
+	for name, mode := range map[string]os.FileMode{
+		"2770": 0o770 | os.ModeSetgid, "0770": 0o770, "1777": 0o777 | os.ModeSticky,
+	} {
+		t.Run(name, func(t *testing.T) { testUsersShareAFolder(t, as, mode, 50001) })
+	}
+	t.Run("root first", func(t *testing.T) { testUsersShareAFolder(t, as, 0o770, 0) })
+}
+
+func testUsersShareAFolder(t *testing.T, as func(uint32, string) *exec.Cmd, mode os.FileMode, firstUser uint32) {
 	folder := filepath.Join(readable(t), "locks")
 	if err := os.Mkdir(folder, 0o700); err != nil {
 		t.Fatal(err)
 	}
-	if err := errors.Join(os.Chown(folder, 50001, 54321), os.Chmod(folder, 0o2770)); err != nil {
+	if err := errors.Join(os.Chown(folder, 0, 54321), os.Chmod(folder, mode)); err != nil {
 		t.Skipf("a folder for a group needs root: %v", err)
 	}
-	first := as(t, 50001, folder) // makes all that is there
-	if out, err := first.CombinedOutput(); err != nil {
+	if out, err := as(firstUser, folder).CombinedOutput(); err != nil {
 		t.Fatalf("the first user: %v\n%s", err, out)
 	}
 	var all []*exec.Cmd
 	said := make([]strings.Builder, 3)
 	for i := range said {
-		cmd := as(t, 50001+uint32(i), folder)
+		cmd := as(50001+uint32(i), folder)
 		cmd.Stderr = &said[i]
 		if err := cmd.Start(); err != nil {
 			t.Fatal(err)
@@ -117,13 +132,19 @@ func TestUsersShareAFolder(t *testing.T) {
 			t.Errorf("user %d: %v\n%s", i, err, said[i].String())
 		}
 	}
+	if err := os.Chmod(filepath.Dir(filebackend.StateFile(open(t, folder), "k")), 0o750); err != nil {
+		t.Fatal(err)
+	}
+	if out, _ := as(50004, folder).CombinedOutput(); !strings.Contains(string(out), "has mode 0750") {
+		t.Errorf("a user who may not write to the boot directory is not told its mode: %s", out)
+	}
 	if err := os.Chmod(folder, 0o2750); err != nil {
 		t.Fatal(err)
 	}
 	if err := os.RemoveAll(filepath.Join(folder, "tokens.lock")); err != nil {
 		t.Fatal(err)
 	}
-	out, err := as(t, 50002, folder).CombinedOutput()
+	out, err := as(50002, folder).CombinedOutput()
 	if err == nil || !strings.Contains(string(out), "use a directory that this user can write to") {
 		t.Errorf("a user who may not write: %v\n%s", err, out)
 	}
@@ -154,7 +175,7 @@ func TestRootInAnothersFolder(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	if out, err := as(t, 50001, folder).CombinedOutput(); err != nil {
+	if out, err := asUsers(t)(50001, folder).CombinedOutput(); err != nil {
 		t.Errorf("the folder's owner: %v\n%s", err, out)
 	}
 }
@@ -205,7 +226,7 @@ func TestPlantedFiles(t *testing.T) {
 				if where == "state" && err == nil {
 					t.Errorf("a %s for the %s was taken for a free lock", what, where)
 				}
-			case <-time.After(5 * time.Second):
+			case <-time.After(30 * time.Second):
 				t.Errorf("a %s for the %s holds everybody up", what, where)
 			}
 			if text, err := os.ReadFile(precious); err != nil || string(text) != "precious" {

@@ -13,6 +13,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/locker/locker"
 	"github.com/locker/locker/filebackend"
 )
 
@@ -62,4 +63,39 @@ func TestEmptyReadDuringRelease(t *testing.T) {
 	if h, err := b.Inspect(t.Context(), "job"); err != nil || h.Token != 0 {
 		t.Errorf("Inspect after the release = %+v, %v, want a free lock", h, err)
 	}
+}
+
+// On some file systems a file is missing for a moment while it is being replaced. This test stages
+// that moment of a renewal, and expects no reader to take it for the end of the lock.
+func TestMissingFileDuringRenewal(t *testing.T) {
+	t.Parallel()
+	b := open(t, t.TempDir())
+	req := request("job")
+	lost := make(chan locker.Reason, 1)
+	req.Lost = func(reason locker.Reason) { lost <- reason }
+	held := locker.Holding{Key: req.Key, Token: acquire(t, b, req).Token}
+	state := filebackend.StateFile(b, req.Key)
+	stripe, err := os.Open(filebackend.StripeFile(b, req.Key))
+	must(t, err)
+	must(t, errors.Join(unix.Flock(int(stripe.Fd()), unix.LOCK_EX), os.Rename(state, state+".aside")))
+
+	briefly := func() context.Context {
+		ctx, cancel := context.WithTimeout(t.Context(), 50*time.Millisecond)
+		t.Cleanup(cancel)
+		return ctx
+	}
+	if h, err := b.Inspect(briefly(), req.Key); !errors.Is(err, context.DeadlineExceeded) {
+		t.Errorf("Inspect during the renewal = %+v, %v; want it to wait", h, err)
+	}
+	if err := b.Break(briefly(), held); !errors.Is(err, context.DeadlineExceeded) {
+		t.Errorf("Break during the renewal = %v, want it to wait", err)
+	}
+	filebackend.Deliver(briefly(), b, req.ID)
+	if len(lost) > 0 {
+		t.Fatal("a notification during the renewal was reported as a loss")
+	}
+
+	must(t, errors.Join(os.Rename(state+".aside", state), stripe.Close()))
+	must(t, b.Break(t.Context(), held))
+	eventually(t, "the loss is reported", func() bool { return len(lost) > 0 })
 }

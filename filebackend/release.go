@@ -2,9 +2,6 @@ package filebackend
 
 import (
 	"context"
-	"errors"
-	"io/fs"
-	"syscall"
 
 	"github.com/locker/locker"
 )
@@ -38,21 +35,13 @@ func (b *Backend) withdraw(ctx context.Context, lease locker.Lease) error {
 
 // release removes a request from the lock, whether it holds or waits.
 func (b *Backend) release(ctx context.Context, lease locker.Lease) error {
-	b.mail.remove(lease.ID) // first, so that the release is not reported as a loss
+	b.subs.remove(lease.ID) // first, so that the release is not reported as a loss
 	return b.dir.update(ctx, lease.Key, func(t *txn) error {
-		if t.heldBy(lease.ID) {
-			t.free()
-		} else if !t.dequeue(lease.ID) && !b.finished.Has(lease.ID) {
+		held := t.free(func(g grant) bool { return g.ID == lease.ID })
+		if !held && !t.dequeue(lease.ID) && !b.finished.Has(lease.ID) {
 			return locker.ErrLost
 		}
 		t.onCommit = func() { b.finished.Add(lease.ID) }
 		return nil
 	})
-}
-
-// needsRepair reports whether err will persist until an operator fixes the directory.
-func needsRepair(err error) bool {
-	return isDamage(err) || errors.Is(err, fs.ErrPermission) || errors.Is(err, fs.ErrNotExist) ||
-		errors.Is(err, syscall.EROFS) || errors.Is(err, syscall.ENOTDIR) ||
-		errors.Is(err, syscall.ENOSPC) || errors.Is(err, syscall.EDQUOT)
 }

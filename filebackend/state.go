@@ -1,6 +1,7 @@
 package filebackend
 
 import (
+	"bufio"
 	"bytes"
 	"crypto/sha256"
 	"encoding/hex"
@@ -9,6 +10,7 @@ import (
 	"fmt"
 	"hash/crc32"
 	"io/fs"
+	"os"
 	"path/filepath"
 	"slices"
 	"strings"
@@ -18,10 +20,12 @@ import (
 )
 
 // state is the content of a lock's state file. A free lock has no file.
+// Others and entry.Shared are stored indirectly; see sharedPrefix.
 type state struct {
 	Key    string  `json:"key"`
-	Holder *grant  `json:"holder,omitempty"`
-	Queue  []entry `json:"queue,omitempty"` // in order of arrival
+	Holder *grant  `json:"holder,omitempty"` // the writer, or the reader whose lease ends last
+	Others []grant `json:"-"`                // the other readers
+	Queue  []entry `json:"queue,omitempty"`  // in order of arrival
 }
 
 // entry is a stored request.
@@ -30,6 +34,7 @@ type entry struct {
 	Label   string        `json:"label,omitempty"`
 	TTL     time.Duration `json:"ttl_ns"`
 	Mailbox string        `json:"mailbox,omitempty"` // the file name of the requester's mailbox
+	Shared  bool          `json:"-"`
 }
 
 // grant is a request that was granted.
@@ -54,7 +59,11 @@ const (
 )
 
 func (s *state) encode() ([]byte, error) {
-	body, err := json.Marshal(s)
+	packed, err := s.packed()
+	if err != nil {
+		return nil, err
+	}
+	body, err := json.Marshal(packed)
 	if err != nil {
 		return nil, err
 	}
@@ -84,6 +93,9 @@ func decode(path, key string, text []byte) (*state, error) {
 	}
 	s := new(state)
 	if err := json.Unmarshal(body, s); err != nil {
+		return nil, damaged(err.Error())
+	}
+	if err := s.unpack(); err != nil {
 		return nil, damaged(err.Error())
 	}
 	if key != "" && s.Key != key || filepath.Base(path) != fileOf(s.Key) {
@@ -129,23 +141,51 @@ func load(path, key string) (*state, error) {
 	return decode(path, key, text)
 }
 
+// loadHolder reads a state file only as far as its holder, so its cost does not depend on the queue.
+// It cannot verify the checksum, so the result is only a hint. After any failure it has no holder.
+func loadHolder(path, key string) *state {
+	s := &state{Key: key}
+	file, err := openFile(path, os.O_RDONLY, 0)
+	if err != nil {
+		return s
+	}
+	defer file.Close()
+	text := bufio.NewReaderSize(file, 512)
+	if _, err := text.ReadSlice('\n'); err != nil {
+		return s
+	}
+	body := json.NewDecoder(text)
+	for _, want := range []json.Token{json.Delim('{'), "key", key, "holder"} {
+		if got, _ := body.Token(); got != want {
+			return s
+		}
+	}
+	if body.Decode(&s.Holder) != nil || s.unpack() != nil {
+		s.setGrants(nil)
+	}
+	return s
+}
+
 func (s *state) heldAt(now time.Duration) bool { return s.Holder != nil && s.Holder.Until > now }
 
-func (s *state) heldBy(id string) bool { return s.Holder != nil && s.Holder.ID == id }
+func (s *state) heldBy(id string) bool { return s.grantOf(id) != nil }
+
+// grantOf returns the grant of a request, which may have expired, or nil.
+func (s *state) grantOf(id string) *grant {
+	if s.Holder != nil && s.Holder.ID == id {
+		return s.Holder
+	}
+	if i := slices.IndexFunc(s.Others, func(g grant) bool { return g.ID == id }); i >= 0 {
+		return &s.Others[i]
+	}
+	return nil
+}
 
 // index returns a request's index in the queue, or -1.
 func (s *state) index(id string) int {
 	return slices.IndexFunc(s.Queue, func(e entry) bool { return e.ID == id })
 }
 
-// position returns nil unless the request is queued behind an unexpired lease.
-func (s *state) position(id string, now time.Duration) *position {
-	if i := s.index(id); i >= 0 && s.heldAt(now) {
-		return &position{held: s.heldError(now), index: i}
-	}
-	return nil
-}
-
 func (s *state) heldError(now time.Duration) *locker.HeldError {
-	return &locker.HeldError{Key: s.Key, Holder: s.Holder.Label, Remaining: s.Holder.Until - now}
+	return &locker.HeldError{Key: s.Key, Holder: s.Holder.Label, Remaining: max(s.Holder.Until-now, 0)}
 }

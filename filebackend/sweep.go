@@ -57,7 +57,7 @@ func (s *sweeper) sweep(ctx context.Context) {
 			}
 		case strings.HasSuffix(e.Name(), stateSuffix):
 			if lock, err := load(path, ""); err == nil && lock.Key != "" && !lock.heldAt(bootNow()) {
-				_ = s.dir.update(ctx, lock.Key, func(*txn) error { return nil }) // applies the expiry
+				_ = s.dir.expire(ctx, lock.Key)
 			}
 		}
 	}

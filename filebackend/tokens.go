@@ -78,7 +78,7 @@ func (d *directory) reserveBlock(ctx context.Context) (uint64, error) {
 	if next > maxToken-block {
 		return 0, damageError{fmt.Errorf("token file %s is exhausted; delete it to restart tokens from the clock", path)}
 	}
-	if err := d.writeDurably(path, path+tempSuffix, fmt.Appendf(nil, tokensFile, next+block)); err != nil {
+	if err := d.writeDurably(path, fmt.Appendf(nil, tokensFile, next+block)); err != nil {
 		return 0, err
 	}
 	return next, nil

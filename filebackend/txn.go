@@ -16,13 +16,19 @@ func (d *directory) read(ctx context.Context, key string) (*state, error) {
 }
 
 // readPath is [load] for callers that do not hold the stripe's lock. State files are replaced
-// whole, so it rarely needs that lock. But on macOS a file that is being unlinked can read as empty
-// (https://github.com/kopia/kopia/issues/299), so it confirms damage under the lock.
+// whole, so a held lock is read without it. A missing or damaged file is confirmed under the lock:
+// not every file system renames atomically for readers, and on macOS a file that is being unlinked
+// can read as empty (https://github.com/kopia/kopia/issues/299).
 func (d *directory) readPath(ctx context.Context, path, key string) (*state, error) {
-	if s, err := load(path, key); !isDamage(err) {
+	s, err := load(path, key)
+	missing := err == nil && s.Holder == nil
+	if !missing && !isDamage(err) {
 		return s, err
 	}
 	stripe := d.stripeOf(path)
+	if isMissing(stripe.path) {
+		return s, err // no update is running, and locking would create the directory
+	}
 	if err := stripe.lock(ctx); err != nil {
 		return nil, err
 	}
@@ -38,17 +44,33 @@ type txn struct {
 	stripe   *lockFile
 	now      time.Duration // on the boot clock
 	dirty    bool
-	notify   []entry // requests that were granted or revoked
+	notify   []entry // requests that must read the state again
 	onCommit func()  // if not nil, runs after the commit and before the stripe is unlocked
 }
 
 // update calls f with the state of key and returns its error. Before and after f, it hands a free
-// or expired lock to the next waiter. Changes are committed even if f returns an error.
+// or expired lock to the next waiters. Changes are committed even if f returns an error.
 func (d *directory) update(ctx context.Context, key string, f func(*txn) error) error {
+	return d.updateUnless(ctx, key, func() bool { return false }, f)
+}
+
+// expire hands over the lock of key if its lease has ended. All waiters may call it at once, so
+// only the first one reads the queue.
+func (d *directory) expire(ctx context.Context, key string) error {
+	held := func() bool { return loadHolder(d.stateFile(key), key).heldAt(bootNow()) }
+	return d.updateUnless(ctx, key, held, func(*txn) error { return nil })
+}
+
+// updateUnless is update, but does nothing if skip reports true under the stripe's lock.
+func (d *directory) updateUnless(ctx context.Context, key string, skip func() bool, f func(*txn) error) error {
 	path := d.stateFile(key)
 	t := &txn{dir: d, path: path, stripe: d.stripeOf(path)}
 	if err := t.stripe.lock(ctx); err != nil {
 		return err
+	}
+	if skip() {
+		t.stripe.unlock()
+		return nil
 	}
 	committed, err := t.run(ctx, key, f)
 	t.stripe.unlock()
@@ -106,45 +128,63 @@ func (t *txn) commit() error {
 	return replaceFile(temp, t.path)
 }
 
-// handOff grants a free or expired lock to the first live waiter.
+// handOff removes expired leases, and grants the lock to the live waiters at the front of the queue
+// that it admits.
 func (t *txn) handOff(ctx context.Context) error {
-	if t.heldAt(t.now) {
-		return nil
-	}
-	if t.Holder != nil {
-		t.free()
-	}
-	for len(t.Queue) > 0 {
+	t.free(func(g grant) bool { return g.Until <= t.now })
+	for t.canAdvance(t.dir) {
 		next := t.Queue[0]
-		t.Queue = t.Queue[1:]
-		if t.dir.alive(next) {
+		t.Queue, t.dirty = t.Queue[1:], true
+		if t.admits(next) && t.dir.alive(next) {
 			t.notify = append(t.notify, next)
-			return t.grant(ctx, next)
+			if err := t.grant(ctx, next); err != nil {
+				return err
+			}
 		}
 	}
 	return nil
 }
 
-// grant makes e the holder of a free lock.
+// canAdvance reports whether the first waiter can be granted the lock, or is a dead writer that
+// keeps new readers out.
+func (s *state) canAdvance(d *directory) bool {
+	return len(s.Queue) > 0 && (s.admits(s.Queue[0]) || s.readers() > 0 && !d.alive(s.Queue[0]))
+}
+
+// grant makes e a holder of a lock that admits it.
 func (t *txn) grant(ctx context.Context, e entry) error {
 	token, err := t.stripe.nextToken(ctx)
 	if err != nil {
 		return err
 	}
 	t.now = bootNow() // nextToken may have waited for the disk
-	t.Holder = &grant{entry: e, Token: token, Since: time.Now().UnixMicro()}
-	t.renew(e.TTL)
+	t.addGrant(grant{entry: e, Token: token, Since: time.Now().UnixMicro(), Until: t.now + e.TTL})
+	t.dirty = true
 	return nil
 }
 
-func (t *txn) renew(ttl time.Duration) {
-	t.Holder.TTL, t.Holder.Until = ttl, t.now+ttl
+// renew extends the lease of a holder, and returns its new start.
+func (t *txn) renew(id string, ttl time.Duration) time.Time {
+	g := t.grantOf(id)
+	g.TTL, g.Until = ttl, t.now+ttl
+	t.setGrants(t.grants())
 	t.dirty = true
+	return g.start()
 }
 
-func (t *txn) free() {
-	t.Holder = nil
+// free removes the holders that match, and reports whether there were any.
+func (t *txn) free(match func(grant) bool) bool {
+	all := t.grants()
+	kept := slices.DeleteFunc(all, match)
+	if len(kept) == len(all) {
+		return false
+	}
+	if len(kept) > 0 && len(t.Queue) > 0 && match(*t.Holder) {
+		t.notify = append(t.notify, t.Queue[0]) // the lock now expires sooner than this waiter expects
+	}
+	t.setGrants(kept)
 	t.dirty = true
+	return true
 }
 
 // enqueue appends e to the queue, unless it is already there.

@@ -8,16 +8,16 @@ import (
 	"time"
 
 	"github.com/locker/locker"
+	"github.com/locker/locker/internal/backend"
+	"github.com/locker/locker/internal/backend/pgerr"
 	"github.com/locker/locker/pgbackend/internal/pool"
 	"github.com/locker/locker/pgbackend/internal/query"
 	"github.com/locker/locker/pgbackend/internal/session"
 	"github.com/locker/locker/pgbackend/internal/wire"
 )
 
-const (
-	maxFailures   = 5                // consecutive transient failures that end an Acquire
-	outageTimeout = 10 * time.Second // how long Acquire waits to learn the fate of a failed attempt
-)
+// outageTimeout is how long Acquire waits to learn the fate of a failed attempt.
+const outageTimeout = 10 * time.Second
 
 // request is one request ID, from Acquire until nothing of it is left on the server.
 //
@@ -37,12 +37,19 @@ type request struct {
 
 func (r *request) need() pool.Need { return pool.Need{TTL: r.TTL, NoExtend: r.NoExtend} }
 
+func (r *request) mode() query.Mode {
+	if r.Shared {
+		return query.Shared
+	}
+	return query.Exclusive
+}
+
 func (r *request) held() error { return &locker.HeldError{Key: r.Key} }
 
 // Acquire implements [locker.Locker].
 func (b *Backend) Acquire(ctx context.Context, req locker.Request) (lease locker.Lease, err error) {
 	if err := req.Validate(); err != nil {
-		return lease, wrap("acquire", req.Key, err)
+		return lease, wrap("acquire", req.Key, backend.Refused(err))
 	}
 	req.TTL = (max(req.TTL, minTTL) + time.Millisecond - 1).Truncate(time.Millisecond)
 	err = b.call(ctx, "acquire", req.Key, func(ctx context.Context) (err error) {
@@ -72,10 +79,17 @@ func (b *Backend) acquire(ctx context.Context, req locker.Request) (locker.Lease
 		return locker.Lease{}, errWithdrawn
 	case interrupted == nil && r.err == nil:
 		return r.grant.lease(), nil
+	case interrupted == nil && errors.Is(r.err, locker.ErrHeld):
+		return locker.Lease{}, r.err
 	case ctx.Err() != nil && r.err == nil && time.Since(began) > time.Second:
-		return locker.Lease{}, session.ErrNoReply
+		err = session.ErrNoReply
+	default:
+		err = cmp.Or(r.err, interrupted)
 	}
-	return locker.Lease{}, cmp.Or(r.err, interrupted)
+	if r.settled() { // and it stays so, because nothing is sent after ctx has ended
+		err = backend.Refused(err)
+	}
+	return locker.Lease{}, err
 }
 
 // register starts to serve a request, or returns the existing request with the same ID.
@@ -145,11 +159,13 @@ func (b *Backend) obtain(ctx context.Context, r *request) error {
 		b.mu.Unlock()
 
 		switch {
+		case errors.Is(err, locker.ErrHeld) && !r.NoWait && r.Shared:
+			attempt, failures, healthy = b.waitShared, 0, time.Now()
 		case errors.Is(err, locker.ErrHeld) && !r.NoWait:
 			attempt, failures, healthy = b.wait, 0, time.Now()
-		case wire.Code(err) == wire.LockNotAvailable && time.Since(healthy) < r.TTL/10:
+		case pgerr.Code(err) == wire.LockNotAvailable && time.Since(healthy) < r.TTL/10:
 			_ = awaitFor(ctx, nil, probeInterval) // sit out a short migration; ctx is checked below
-		case transient(err) && failures < maxFailures:
+		case failures < repeats(err):
 			attempt, failures = b.tryFirst, failures+1
 		default:
 			return err
@@ -164,12 +180,22 @@ func (b *Backend) obtain(ctx context.Context, r *request) error {
 	}
 }
 
-// transient reports whether an immediate retry is likely to succeed.
-func transient(err error) bool {
-	if _, setup := errors.AsType[pool.DialError](err); setup {
-		return false
+// repeats returns how often an attempt is repeated at once after err. Outages are left to the caller.
+func repeats(err error) int {
+	switch _, setup := errors.AsType[pool.DialError](err); {
+	case setup:
+		return 0
+	case errors.Is(err, wire.ErrEnded):
+		return 1 // on another session
+	case errors.Is(err, errTokenSource), pgerr.Code(err) == wire.QueryCanceled:
+		return 5 // each session finds a new sequence by itself, and a wait's cancellation can be late
 	}
-	return errors.Is(err, wire.ErrEnded) || errors.Is(err, errTokenSource) || wire.Code(err) == wire.QueryCanceled
+	return 0
+}
+
+// settled reports whether nothing of the request is on the server. It requires b.mu.
+func (r *request) settled() bool {
+	return (r.grant == nil || isClosed(r.grant.ended)) && (r.leftQueue == nil || isClosed(r.leftQueue))
 }
 
 // awaitEnd waits until nothing of the request is left on the server.
@@ -186,8 +212,7 @@ func (r *request) awaitEnd(ctx context.Context) error {
 
 // forget drops a request if nothing of it is left on the server. It requires b.mu.
 func (b *Backend) forget(r *request) {
-	if isClosed(r.decided) && (r.grant == nil || isClosed(r.grant.ended)) &&
-		(r.leftQueue == nil || isClosed(r.leftQueue)) && b.requests[r.ID] == r {
+	if isClosed(r.decided) && r.settled() && b.requests[r.ID] == r {
 		delete(b.requests, r.ID)
 	}
 }

@@ -4,13 +4,12 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"math"
 	"regexp"
 	"time"
 
 	"github.com/locker/locker"
-	"github.com/locker/locker/pgbackend/internal/pool"
 	"github.com/locker/locker/pgbackend/internal/query"
-	"github.com/locker/locker/pgbackend/internal/wire"
 )
 
 // breakGrace is how long a holder has to give up a lock before its session is terminated.
@@ -18,6 +17,7 @@ const breakGrace = 500 * time.Millisecond
 
 var (
 	errHandoff   = errors.New("the lock is being handed over: try again")
+	errStillHeld = errors.New("the holder did not respond")
 	errAmbiguous = errors.New("two locks on the session have matching token markers: try again when one is released")
 
 	// sessionLabel matches the application_name of this package's sessions.
@@ -52,7 +52,31 @@ func (b *Backend) Inspect(ctx context.Context, key string) (holding locker.Holdi
 	return holding, err
 }
 
-// InspectSession returns the session that holds a key, or false if the key is free.
+// InspectsFor implements [locker.BatchInspector].
+func (b *Backend) InspectsFor(i locker.Inspector) bool { return i == locker.Inspector(b) }
+
+// InspectTokens implements [locker.BatchInspector]. It reads the server's lock table once.
+func (b *Backend) InspectTokens(ctx context.Context, keys []string) (tokens []uint64, err error) {
+	ids := make([]query.Key, len(keys))
+	for i, key := range keys {
+		ids[i] = query.KeyOf(b.opts.Prefix, key)
+	}
+	err = b.call(ctx, "inspect", "", func(ctx context.Context) error {
+		locks, err := b.readLocks(ctx, ids...)
+		if err != nil {
+			return err
+		}
+		for i, key := range keys {
+			v, _ := viewOf(key, ids[i], locks) // after an error, the token is 0
+			tokens = append(tokens, v.holding.Token)
+		}
+		return nil
+	})
+	return tokens, err
+}
+
+// InspectSession returns the session that holds a key, or false if the key is free. If readers hold
+// the key, it is the session of the one that Inspect reports.
 func (b *Backend) InspectSession(ctx context.Context, key string) (Session, bool, error) {
 	var v view
 	err := b.call(ctx, "inspect", key, func(ctx context.Context) (err error) {
@@ -69,18 +93,19 @@ type view struct {
 	held    bool
 	holding locker.Holding
 	session Session
+	grants  map[uint64]int // the process of each holder, by token
 }
 
 // inspect reads the lock table, repeatedly if it catches the key between two holders.
 func (b *Backend) inspect(ctx context.Context, key string) (view, error) {
 	const tries = 15 // in about 0.1 s
-	sql := query.Inspect(query.KeyOf(b.opts.Prefix, key), b.tokens.Sequence)
+	ids := query.KeyOf(b.opts.Prefix, key)
 	for try := 1; ; try++ {
-		rows, err := b.pool.Query(ctx, sql)
+		locks, err := b.readLocks(ctx, ids)
 		if err != nil {
 			return view{}, err
 		}
-		v, err := parseView(key, rows)
+		v, err := viewOf(key, ids, locks)
 		if try == tries || err == nil && (v.held || v.holding.Waiters == 0) {
 			return v, err
 		}
@@ -96,18 +121,37 @@ type lockRow struct {
 	id, pid, started, idle, newest int64
 }
 
-func parseView(key string, rows []wire.Row) (view, error) {
-	v := view{holding: locker.Holding{Key: key}}
-	var holder lockRow
-	markers, epochs := map[int64][]int64{}, map[int64][]int64{} // by process
-	for _, row := range rows {
-		l := lockRow{idle: -1}
+// readLocks returns the rows of the server's lock table that are related to keys.
+func (b *Backend) readLocks(ctx context.Context, keys ...query.Key) ([]lockRow, error) {
+	rows, err := b.pool.Query(ctx, query.Inspect(b.tokens.Sequence, keys...))
+	if err != nil {
+		return nil, err
+	}
+	locks := make([]lockRow, len(rows))
+	for i, row := range rows {
+		l := &locks[i]
+		l.idle = -1
 		if err := row.Scan(&l.kind, &l.id, &l.pid, &l.label, &l.addr, &l.started, &l.idle, &l.newest); err != nil {
-			return view{}, err
+			return nil, err
+		}
+	}
+	return locks, nil
+}
+
+func viewOf(key string, ids query.Key, locks []lockRow) (view, error) {
+	v := view{holding: locker.Holding{Key: key}, grants: map[uint64]int{}}
+	var holder lockRow
+	var readers []lockRow
+	markers, epochs := map[int64][]int64{}, map[int64][]int64{} // by process
+	for _, l := range locks {
+		if !ids.Matches(l.kind, l.id) {
+			continue
 		}
 		switch l.kind {
 		case query.KindHolder:
 			v.held, holder = true, l
+		case query.KindReader:
+			readers = append(readers, l)
 		case query.KindWaiter:
 			v.holding.Waiters++
 		case query.KindMarker:
@@ -115,6 +159,18 @@ func parseView(key string, rows []wire.Row) (view, error) {
 		case query.KindEpoch:
 			epochs[l.pid] = append(epochs[l.pid], l.id)
 		}
+	}
+	if !v.held && len(readers) > 0 {
+		v.held, holder = true, readers[0]
+		for _, l := range readers { // a session has one marker for each of its readers
+			for _, marker := range markers[l.pid] {
+				token := query.Token(marker, epochs[l.pid], l.newest)
+				if v.grants[token] = int(l.pid); v.holding.Token == 0 || token < v.holding.Token {
+					v.holding.Token, holder = token, l
+				}
+			}
+		}
+		v.holding.Readers = len(v.grants)
 	}
 	if !v.held {
 		return v, nil
@@ -124,10 +180,12 @@ func parseView(key string, rows []wire.Row) (view, error) {
 		v.holding.Remaining = max(v.session.TTL-time.Duration(holder.idle)*time.Microsecond, time.Millisecond)
 	}
 	switch own := markers[holder.pid]; {
+	case v.holding.Readers > 0:
 	case len(own) > 1:
 		return v, errAmbiguous
 	case len(own) == 1:
 		v.holding.Token = query.Token(own[0], epochs[holder.pid], holder.newest)
+		v.grants[v.holding.Token] = int(holder.pid)
 	case sessionLabel.MatchString(holder.label):
 		return v, errHandoff
 	}
@@ -145,45 +203,57 @@ func (l lockRow) session() Session {
 	return s
 }
 
-// Break implements [locker.Breaker]. It asks the holder to give up the lock. After half a second
-// it terminates the holder's session, which frees all of that session's locks and requires the
-// holder's role or pg_signal_backend.
+// Break implements [locker.Breaker]. It asks the holder to give up the lock, which a holder hears
+// only if it listens (see [Listen]). After half a second it terminates the holder's session, which
+// frees all of that session's locks and requires the holder's role or pg_signal_backend.
 func (b *Backend) Break(ctx context.Context, held locker.Holding) error {
 	return b.call(ctx, "break", held.Key, func(ctx context.Context) error {
 		v, err := b.inspect(ctx, held.Key)
 		if err != nil {
 			return err
 		}
-		if held.Token == 0 || v.holding.Token != held.Token {
+		pid, holds := v.grants[held.Token]
+		if !holds {
 			return locker.ErrLost
 		}
-		key, began := query.KeyOf(b.opts.Prefix, held.Key), time.Now()
-		for pause := time.Millisecond; v.holding.Token == held.Token; pause = min(2*pause, breakGrace/10) {
-			sql := query.Break(key, held.Token)
-			if time.Since(began) > breakGrace {
-				sql = query.TerminateHolder(key, v.session.PID)
-			}
-			if _, err := b.pool.Query(ctx, sql); err != nil {
-				return err
-			}
-			if err := awaitFor(ctx, nil, pause); err != nil {
-				return err
-			}
-			if v, err = b.inspect(ctx, held.Key); err != nil && !errors.Is(err, errHandoff) {
-				return err
-			}
+		key := query.KeyOf(b.opts.Prefix, held.Key)
+		b.revokeGrant(key.Lock, int64(held.Token)) // the holder may be this Backend
+		err = b.repeatWhileHeld(ctx, held, query.Break(key, held.Token), breakGrace)
+		if errors.Is(err, errStillHeld) {
+			err = b.repeatWhileHeld(ctx, held, query.TerminateHolder(key, held.Token, pid), math.MaxInt64)
 		}
-		return nil
+		return err
 	})
 }
 
-// breakRequested gives up the lock that a notification from Break names.
-func (b *Backend) breakRequested(s *pool.Session, payload string) {
-	if lock, token, ok := query.ParseBreak(payload); ok {
-		b.gate.Go(func(context.Context) {
-			b.revoke(locker.ReasonTaken, func(g *grant) bool {
-				return g.slot.Session == s && g.request.key.Lock == lock && g.token == token
-			})
-		})
+// repeatWhileHeld runs sql until the grant has ended. It returns errStillHeld after limit.
+func (b *Backend) repeatWhileHeld(ctx context.Context, held locker.Holding, sql string, limit time.Duration) error {
+	began := time.Now()
+	for pause := time.Millisecond; time.Since(began) < limit; pause = min(2*pause, breakGrace/10) {
+		if _, err := b.pool.Query(ctx, sql); err != nil {
+			return err
+		}
+		if err := awaitFor(ctx, nil, pause); err != nil {
+			return err
+		}
+		v, err := b.inspect(ctx, held.Key)
+		if err != nil && !errors.Is(err, errHandoff) {
+			return err
+		}
+		if _, holds := v.grants[held.Token]; !holds {
+			return nil
+		}
 	}
+	return errStillHeld
+}
+
+// breakRequested gives up the lock that a notification from Break names.
+func (b *Backend) breakRequested(payload string) {
+	if lock, token, ok := query.ParseBreak(payload); ok {
+		b.gate.Go(func(context.Context) { b.revokeGrant(lock, token) })
+	}
+}
+
+func (b *Backend) revokeGrant(lock, token int64) {
+	b.revoke(locker.ReasonTaken, func(g *grant) bool { return g.request.key.Lock == lock && g.token == token })
 }

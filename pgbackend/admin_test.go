@@ -1,10 +1,11 @@
 package pgbackend_test
 
 import (
+	"context"
 	"errors"
+	"fmt"
 	"os"
 	"regexp"
-	"slices"
 	"strconv"
 	"strings"
 	"sync/atomic"
@@ -14,6 +15,7 @@ import (
 	"github.com/locker/locker"
 	"github.com/locker/locker/internal/servertest"
 	"github.com/locker/locker/pgbackend"
+	"github.com/locker/locker/pgbackend/internal/pool"
 )
 
 func TestInspect(t *testing.T) {
@@ -31,12 +33,14 @@ func TestInspect(t *testing.T) {
 	began := time.Now()
 	lease := acquire(t, l, withTTL(request("k"), ttl))
 	wait(t.Context(), look, withTTL(request("k"), ttl))
-	eventually(t, "the request waits at the server", func() bool { return waiters(t, l, "k") == 1 })
-	holding, err := look.Inspect(t.Context(), "k")
-	if err != nil {
-		t.Fatal(err)
-	}
-	if holding.Key != "k" || holding.Token != lease.Token || holding.Waiters != 1 || holding.Remaining > ttl || holding.Remaining < ttl/2 {
+	var holding locker.Holding
+	eventually(t, "the request waits at the server", func() bool { // it is absent between two rounds
+		var err error
+		holding, err = look.Inspect(t.Context(), "k")
+		servertest.Must(t, err)
+		return holding.Waiters == 1
+	})
+	if holding.Key != "k" || holding.Token != lease.Token || holding.Remaining > ttl || holding.Remaining < ttl/2 {
 		t.Errorf("a held lock: %+v", holding)
 	}
 	session, ok, err := look.InspectSession(t.Context(), "k")
@@ -77,7 +81,7 @@ func TestBreakStuckHolder(t *testing.T) {
 	t.Parallel()
 	rawURL := shared(t)
 	var stuck atomic.Bool
-	l := tap(t, rawURL, func(_ *tapped, p []byte) ([]byte, error) {
+	l := tap(t, rawURL+"&listen=never", func(_ *tapped, p []byte) ([]byte, error) {
 		if stuck.Load() {
 			return nil, nil
 		}
@@ -93,18 +97,135 @@ func TestBreakStuckHolder(t *testing.T) {
 	if err := operator.Break(t.Context(), locker.Holding{Key: "k", Token: lease.Token}); err != nil {
 		t.Fatal(err)
 	}
-	if took := time.Since(began); took > 2*time.Second {
+	if took := time.Since(began); took > timeout {
 		t.Errorf("break took %v", took)
 	}
 	release(t, operator, acquire(t, operator, try("k")))
-	select {
-	case <-lost:
-	case <-time.After(time.Second):
-		t.Error("the loss was not reported")
-	}
+	wantDisconnected(t, lost)
 	if err := operator.Break(t.Context(), locker.Holding{Key: "k", Token: lease.Token}); !errors.Is(err, locker.ErrLost) {
 		t.Errorf("break of a lock that is free: %v, want ErrLost", err)
 	}
+}
+
+// A session listens only while it needs to, because it then slows every NOTIFY in the database.
+func TestListen(t *testing.T) {
+	t.Parallel()
+	for params, want := range map[string]bool{"": true, "&listen=always": true, "&listen=never": false} {
+		var listeners atomic.Int64
+		l := tap(t, shared(t)+params, func(_ *tapped, p []byte) ([]byte, error) {
+			listeners.Add(int64(strings.Count(string(p), " LISTEN ") - strings.Count(string(p), " UNLISTEN ")))
+			return p, nil
+		})
+		expect := func(listening bool, locks int) {
+			t.Helper()
+			eventually(t, fmt.Sprintf("listening is %t with %q and %d locks", listening, params, locks), func() bool {
+				return listeners.Load() > 0 == listening
+			})
+		}
+		first := acquire(t, l, withTTL(request("first"), 4*time.Second))
+		expect(want, 1)
+		second := acquire(t, l, withTTL(request("second"), 4*time.Second))
+		release(t, l, second)
+		expect(want, 1)
+		release(t, l, first)
+		expect(false, 0)
+	}
+}
+
+// By default, a lock that is released within ListenDelay costs no LISTEN.
+func TestShortLocksDoNotListen(t *testing.T) {
+	t.Parallel()
+	var listens atomic.Int64
+	l := tap(t, shared(t), func(_ *tapped, p []byte) ([]byte, error) {
+		listens.Add(int64(strings.Count(string(p), " LISTEN ")))
+		return p, nil
+	})
+	var slow int64 // cycles that a busy machine has stretched
+	for range 50 {
+		lease := acquire(t, l, request("k"))
+		if release(t, l, lease); time.Since(lease.Start) >= pool.ListenDelay {
+			slow++
+		}
+		if listens.Load() > slow {
+			t.Fatalf("sent LISTEN %d times for %d long locks", listens.Load(), slow)
+		}
+	}
+}
+
+func TestBreakAndOtherLocks(t *testing.T) {
+	t.Parallel()
+	for _, c := range []struct {
+		params      string
+		own, spared bool
+	}{{"", false, true}, {"&listen=never", true, true}, {"&listen=never", false, false}} {
+		// On a busy machine, a holder that responds can miss the half second that Break allows.
+		var began atomic.Pointer[time.Time]
+		patient := func(_ *tapped, p []byte) ([]byte, error) {
+			if at := began.Load(); c.spared && at != nil && time.Since(*at) >= 500*time.Millisecond {
+				p = rewritten(p, "pg_terminate_backend", "abs")
+			}
+			return p, nil
+		}
+		holder := tap(t, shared(t)+c.params, patient)
+		breaker := holder
+		if !c.own {
+			breaker = tap(t, shared(t), patient)
+		}
+		lease, other := acquire(t, holder, request("k")), acquire(t, holder, request("other"))
+		_, err := holder.Extend(t.Context(), other) // the reply follows that of any LISTEN
+		servertest.Must(t, err)
+		began.Store(new(time.Now()))
+		ctx, cancel := context.WithTimeout(t.Context(), timeout)
+		defer cancel()
+		servertest.Must(t, breaker.Break(ctx, locker.Holding{Key: "k", Token: lease.Token}))
+		release(t, breaker, acquire(t, breaker, request("k")))
+		if err := holder.Release(t.Context(), other); (err == nil) != c.spared {
+			t.Errorf("%+v: releasing the other lock returned %v", c, err)
+		}
+	}
+}
+
+// Break spares a later grant on the same session. It also names the process with a literal, without
+// which Pgpool-II fails over.
+func TestBreakRacesWithNextGrant(t *testing.T) {
+	t.Parallel()
+	holder := open(t, shared(t)+"&listen=never")
+	first, next := acquire(t, holder, request("k")), make(chan locker.Lease, 1)
+	operator := tap(t, shared(t), func(_ *tapped, p []byte) ([]byte, error) {
+		if !strings.Contains(string(p), "pg_terminate_backend") {
+			return p, nil
+		}
+		if !regexp.MustCompile(`pg_terminate_backend\(\d+\)`).Match(p) {
+			t.Errorf("the process ID is not a literal in %q", p)
+		}
+		released := holder.Release(t.Context(), first)
+		lease, err := holder.Acquire(t.Context(), request("k"))
+		next <- lease
+		return p, errors.Join(released, err)
+	})
+	if err := operator.Break(t.Context(), locker.Holding{Key: "k", Token: first.Token}); err != nil {
+		t.Fatal(err)
+	}
+	release(t, holder, <-next)
+}
+
+// Break in the first release sends one notification, and its role may be unable to terminate the
+// holder's session. That frees a single lock with the default settings, even one that is not renewed.
+func TestBreakByOneNotification(t *testing.T) {
+	t.Parallel()
+	server := start(t)
+	holder, operator := open(t, server.URL), direct(t, withRole(t, server.URL, ""))
+	admin := direct(t, server.URL)
+	lease, lost := revocable(t, holder, "k", long)
+	eventually(t, "the holder listens", func() bool {
+		return len(column(t, admin, "SELECT query FROM pg_stat_activity WHERE state = 'idle' AND query LIKE '%; LISTEN %'")) > 0
+	})
+	exec(t, operator, fmt.Sprintf("NOTIFY locker_break, '%d %d'", pgbackend.LockID(pgbackend.DefaultPrefix, "k"), lease.Token))
+	eventually(t, "the loss is reported", func() bool { return len(lost) > 0 })
+	if reason := <-lost; reason != locker.ReasonTaken {
+		t.Errorf("lost with reason %v, want %v", reason, locker.ReasonTaken)
+	}
+	awaitFree(t, holder)
 }
 
 func TestBreakWithoutPermission(t *testing.T) {
@@ -126,7 +247,9 @@ func TestBreakWithoutPermission(t *testing.T) {
 	})
 	lease := acquire(t, holder, request("k"))
 	stuck.Store(true)
-	wantError(t, operator.Break(t.Context(), locker.Holding{Key: "k", Token: lease.Token}), "lacks a permission")
+	ctx, cancel := context.WithTimeout(t.Context(), 3*time.Second)
+	defer cancel()
+	wantError(t, operator.Break(ctx, locker.Holding{Key: "k", Token: lease.Token}), "lacks a permission")
 	if _, err := owner.Acquire(t.Context(), try("k")); !errors.Is(err, locker.ErrHeld) {
 		t.Errorf("after a break that was refused: %v, want ErrHeld", err)
 	}
@@ -216,19 +339,22 @@ func TestInspectWithoutToken(t *testing.T) {
 func TestReview(t *testing.T) {
 	t.Parallel()
 	l := open(t, shared(t))
-	for _, topic := range []string{"tokens", "pooler", "permissions", "capacity", "replicas"} {
+	for _, topic := range []string{"tokens", "pooler", "permissions", "capacity", "guard", "replicas"} {
 		wantFinding(t, l, topic, locker.SeverityOK)
 	}
 	wantFinding(t, open(t, shared(t)+"&max_locks=10000000"), "capacity", locker.SeverityWarning)
 }
 
-// wantFinding checks the severity of a topic and returns its message.
-func wantFinding(t *testing.T, l locker.Reviewer, topic string, want locker.Severity) string {
-	t.Helper()
-	findings, err := l.Review(t.Context())
-	i := slices.IndexFunc(findings, func(f locker.Finding) bool { return f.Topic == topic })
-	if err != nil || i < 0 || findings[i].Severity != want {
-		t.Fatalf("Review = %v, %v; want %s: %v", findings, err, topic, want)
+func TestReviewFindsSplitGuards(t *testing.T) {
+	t.Parallel()
+	server := start(t)
+	l, admin := open(t, server.URL), direct(t, server.URL)
+	exec(t, admin, pgbackend.GuardTable)
+	wantFinding(t, l, "guard", locker.SeverityOK)
+	exec(t, admin, "CREATE SCHEMA billing; SET search_path = billing; "+pgbackend.GuardTable)
+	if message := wantFinding(t, l, "guard", locker.SeverityWarning); !strings.Contains(message, "public, billing") {
+		t.Errorf("the warning %q does not name the schemas", message)
 	}
-	return findings[i].Message
 }
+
+var wantFinding = servertest.WantFinding

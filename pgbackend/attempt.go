@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"time"
 
+	"github.com/locker/locker/internal/backend/pgerr"
 	"github.com/locker/locker/internal/clock"
 	"github.com/locker/locker/pgbackend/internal/pool"
 	"github.com/locker/locker/pgbackend/internal/query"
@@ -26,8 +27,8 @@ func (b *Backend) tryFirst(ctx context.Context, r *request) error { return b.try
 
 // try makes one attempt on a shared session, without waiting on the server.
 //
-// The server would grant a session the same advisory lock twice. So try sends nothing while
-// another grant of this Backend may hold the key, unless that grant's release is already sent.
+// The server would grant a session the same advisory lock twice, in either mode. So try sends
+// nothing while a conflicting grant of this Backend may hold the key, unless its release is sent.
 func (b *Backend) try(ctx context.Context, r *request, queued bool) error {
 	for {
 		prefer, err := b.awaitRivals(ctx, r)
@@ -39,7 +40,7 @@ func (b *Backend) try(ctx context.Context, r *request, queued bool) error {
 			return err
 		}
 		b.mu.Lock()
-		if b.rival(r.key) != nil { // one appeared while the session was being chosen
+		if b.rival(r) != nil { // one appeared while the session was being chosen
 			b.mu.Unlock()
 			slot.Free()
 			continue
@@ -55,14 +56,14 @@ func (b *Backend) try(ctx context.Context, r *request, queued bool) error {
 
 // awaitRivals waits until no other grant of this Backend is in the way, or returns ErrHeld. It
 // returns the session on which the key is being released, if any.
-func (b *Backend) awaitRivals(ctx context.Context, r *request) (releasing *pool.Session, err error) {
+func (b *Backend) awaitRivals(ctx context.Context, r *request) (releasing *pool.Member, err error) {
 	for patient := !r.NoWait; err == nil; {
 		b.mu.Lock()
-		rival := b.rival(r.key)
+		rival := b.rival(r)
 		if rival == nil {
 			for _, g := range b.grants[r.key.Lock] {
 				if g.state == stateReleasing {
-					releasing = g.slot.Session
+					releasing = g.slot.Member
 				}
 			}
 			b.mu.Unlock()
@@ -85,23 +86,28 @@ func (b *Backend) awaitRivals(ctx context.Context, r *request) (releasing *pool.
 	return nil, err
 }
 
-// rival returns a grant that may hold the key on a shared session. It requires b.mu.
-func (b *Backend) rival(key query.Key) *grant {
-	for _, g := range b.grants[key.Lock] {
+// rival returns a grant that conflicts with r and may hold the key on a shared session. It requires
+// b.mu.
+func (b *Backend) rival(r *request) *grant {
+	for _, g := range b.grants[r.key.Lock] {
+		if !r.conflicts(g) {
+			continue
+		}
 		b.expireIfDue(g) // its timer may be late
-		if g.state == stateTrying || g.state == stateHeld || g.state == stateUncertain {
+		if g.state == stateHeld || g.state == statePending && !g.waits {
 			return g
 		}
 	}
 	return nil
 }
 
+func (r *request) conflicts(g *grant) bool { return !r.Shared || !g.request.Shared }
+
 // attempt is an acquire statement in flight.
 type attempt struct {
 	*grant
 	reply    *wire.Reply
 	above    int64  // the token must be higher than this
-	waits    bool   // the statement starts with a wait
 	previous *grant // the grant whose release precedes it on the same session
 }
 
@@ -111,25 +117,31 @@ func (b *Backend) send(ctx context.Context, r *request, slot *pool.Slot, wait st
 		slot.Free()
 		return attempt{}, err
 	}
-	g := &grant{backend: b, request: r, slot: slot, start: b.clock.Now(), ended: make(chan struct{})}
-	a := attempt{grant: g, above: b.tokens.Highest(), waits: wait != ""}
-	if a.waits {
-		g.state = stateWaiting
-	}
+	g := &grant{backend: b, request: r, slot: slot, waits: wait != "", start: b.clock.Now(), ended: make(chan struct{})}
+	a := attempt{grant: g, above: b.tokens.Highest()}
 	for _, other := range b.grants[r.key.Lock] {
-		if other.slot.Session == slot.Session {
+		if other.slot.Member == slot.Member && r.conflicts(other) {
 			a.previous = other
 		}
 	}
+	if g.joined = r.Shared && b.grants[r.key.Lock] != nil; g.joined {
+		b.joined++
+	}
 	r.grant = g
 	b.grants[r.key.Lock] = append(b.grants[r.key.Lock], g)
-	a.reply = slot.SendAcquire(wait, query.Attempt{Key: r.key, Queued: queued, Above: a.above})
+	a.reply = a.transmit(wait, queued)
 	return a, nil
+}
+
+func (a attempt) transmit(wait string, queued bool) *wire.Reply {
+	r := a.request
+	return a.slot.SendAcquire(wait, query.Attempt{Key: r.key, Mode: r.mode(), Queued: queued, Above: a.above})
 }
 
 // admit refuses an attempt that would harm the server or other locks. It requires b.mu.
 func (b *Backend) admit(ctx context.Context, r *request) error {
-	if len(b.grants) >= b.opts.MaxLocks && b.grants[r.key.Lock] == nil {
+	// A further reader of a key adds only its token marker to the server's lock table.
+	if len(b.grants)+b.joined/entriesPerLock >= b.opts.MaxLocks && (r.Shared || b.grants[r.key.Lock] == nil) {
 		return fmt.Errorf("reached the limit of %d locks, which protects the server's lock table: "+
 			"raise max_locks_per_transaction on the server, or max_locks", b.opts.MaxLocks)
 	}
@@ -150,19 +162,21 @@ func (b *Backend) receive(ctx context.Context, a attempt) error {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	b.blocked = nil
-	if wire.Code(err) == wire.LockNotAvailable {
+	if pgerr.Code(err) == wire.LockNotAvailable {
 		b.blocked, b.nextProbe = err, time.Now().Add(probeInterval)
 	}
-	if err == nil && !granted {
+	a.token, a.start = max(token, 0), start
+	switch {
+	case err == nil && !granted && (token == query.Busy || token > a.above):
 		b.end(a.grant, nil)
-		if token == noToken || token > a.above {
-			return a.request.held()
-		}
+		return a.request.held()
+	case err == nil && !granted:
+		b.end(a.grant, nil)
 		a.slot.RefreshTokens()
 		return errTokenSource
-	}
-	if granted {
-		a.token, a.start = token, start
+	case token <= a.above && a.slot.Err() == nil: // it failed before it could take a session lock
+		b.end(a.grant, nil)
+		return err
 	}
 	if err = cmp.Or(err, a.slot.Err(), ctx.Err()); err != nil {
 		b.free(a.grant)
@@ -172,14 +186,11 @@ func (b *Backend) receive(ctx context.Context, a attempt) error {
 	return nil
 }
 
-// noToken stands for NULL: the key was busy.
-const noToken = -1
-
 // read returns an attempt's result and the start of its lease.
 func (b *Backend) read(a attempt) (token int64, granted bool, start clock.Reading, err error) {
 	ctx := b.gate.Context()
-	token, start = noToken, a.start
-	err = a.reply.Scan(ctx, &token, &granted)
+	start = a.start
+	token, granted, err = scanAttempt(ctx, a.reply)
 	abortIfForeign(a.slot, err)
 	if a.previous != nil {
 		// If that release failed, the session holds the key twice until it has been repeated.
@@ -196,9 +207,25 @@ func (b *Backend) read(a attempt) (token int64, granted bool, start clock.Readin
 	return token, granted, start, err
 }
 
+// scanAttempt waits for the reply to [query.Statements.Acquire]. The token can precede an error.
+func scanAttempt(ctx context.Context, reply *wire.Reply) (token int64, granted bool, err error) {
+	rows, err := reply.Rows(ctx)
+	tokenErr, grantedErr := wire.ErrUnexpectedReply, wire.ErrUnexpectedReply
+	for _, row := range rows {
+		switch {
+		case len(row) != 2: // from the wait
+		case row[0] == query.RowToken:
+			tokenErr = row[1:].Scan(&token)
+		case row[0] == query.RowGranted:
+			grantedErr = row[1:].Scan(&granted)
+		}
+	}
+	return token, granted, cmp.Or(err, tokenErr, grantedErr)
+}
+
 // abortIfForeign gives up a session if a reply shows that the connection no longer leads to it.
 func abortIfForeign(slot *pool.Slot, err error) {
-	if wire.Code(err) == wire.UnknownStatement || errors.Is(err, wire.ErrUnexpectedReply) {
+	if pgerr.Code(err) == wire.UnknownStatement || errors.Is(err, wire.ErrUnexpectedReply) {
 		slot.Abort(err)
 	}
 }

@@ -28,6 +28,9 @@ var (
 	_ locker.Inspector = (*Backend)(nil)
 	_ locker.Breaker   = (*Backend)(nil)
 	_ locker.Reviewer  = (*Backend)(nil)
+	_ locker.Sharder   = (*Backend)(nil)
+
+	_ locker.BatchInspector = (*Backend)(nil)
 )
 
 const (
@@ -42,23 +45,27 @@ type Backend struct {
 	fencing   locker.Fencing
 	clock     clock.Clock
 	tokens    *token.Source
+	records   query.Records
 	pool      *pool.Pool
 	gate      *backend.Gate
 	finished  backend.Finished
 	closeOnce sync.Once
 
-	mu        sync.Mutex          // also guards request and grant
-	requests  map[string]*request // by ID, until nothing of them is left on the server
-	grants    map[int64][]*grant  // by lock ID, oldest first
-	blocked   error               // set while a migration has locked the token sequence
-	nextProbe time.Time           // when one attempt may check whether it still has
+	mu        sync.Mutex              // also guards request and grant
+	requests  map[string]*request     // by ID, until nothing of them is left on the server
+	grants    map[int64][]*grant      // by lock ID, oldest first
+	joined    int                     // the number of grants with grant.joined
+	rounds    map[int64]*readersRound // by lock ID
+	blocked   error                   // set while a migration has locked the token sequence
+	nextProbe time.Time               // when one attempt may check whether it still has
 }
 
 // New returns a Backend that opens its own connections with config, which must come from
 // [pgx.ParseConfig].
 //
 // New connects at once. It fails if the server is too old, is a standby, rejects the user, or is
-// behind a pooler that is not in session mode.
+// behind a pooler that is not in session mode. A read-only role can inspect locks, but its calls
+// to Acquire fail.
 func New(ctx context.Context, config *pgx.ConnConfig, opts Options) (*Backend, error) {
 	b, err := newBackend(config, opts)
 	if err != nil {
@@ -98,21 +105,27 @@ func newBackend(config *pgx.ConnConfig, opts Options) (*Backend, error) {
 	b := &Backend{
 		opts: opts, clock: clock.System(), gate: backend.NewGate(),
 		tokens:   &token.Source{Sequence: sequence, Create: !opts.WithoutDDL},
+		records:  query.RecordsBeside(opts.Sequence, opts.Prefix),
 		requests: make(map[string]*request), grants: make(map[int64][]*grant),
+		rounds: make(map[int64]*readersRound),
 	}
 	dialer := &session.Dialer{Config: config.Copy(), Sequence: sequence}
 	if opts.BeforeConnect != nil {
 		dialer.BeforeConnect = opts.BeforeConnect.BeforeConnect
 	}
+	spare := opts.MaxConns - opts.Waiters - 1 // one is the control session
+	records := min(2, spare/3)
 	b.pool = pool.New(pool.Config{
-		Dialer:   dialer,
-		Tokens:   b.tokens,
-		Holders:  opts.MaxConns - opts.Waiters - 1,
-		Waiters:  opts.Waiters,
-		Name:     processName(config),
-		Logger:   opts.Logger,
-		Ended:    b.sessionEnded,
-		Notified: b.breakRequested,
+		Dialer:     dialer,
+		Tokens:     b.tokens,
+		Holders:    spare - records,
+		Records:    records,
+		Waiters:    opts.Waiters,
+		ListenFrom: listenFrom[opts.Listen],
+		Name:       processName(config),
+		Logger:     opts.Logger,
+		Ended:      b.sessionEnded,
+		Notified:   b.breakRequested,
 	})
 	return b, nil
 }
@@ -127,20 +140,27 @@ func (b *Backend) connect(ctx context.Context) error {
 		return unanswered(err)
 	}
 	sequence, err := b.tokens.Find(ctx, control)
-	if err != nil {
+	inspectOnly := errors.Is(err, token.ErrReadOnly) // Acquire reports it
+	if err != nil && !inspectOnly {
 		return err
 	}
 	b.opts.MaxLocks = cmp.Or(b.opts.MaxLocks, defaultMaxLocks(control))
 	b.fencing = locker.FencingCrash
 	if sequence == 0 {
 		b.fencing = locker.FencingRestart
+	}
+	if sequence == 0 && !inspectOnly {
 		b.opts.Logger.WarnContext(ctx, b.noSequenceWarning())
 	}
 	return nil
 }
 
-// defaultMaxLocks leaves half of the lock table to the application.
-func defaultMaxLocks(s *session.Session) int { return int(s.LockTable / 2 / entriesPerLock) }
+// defaultMaxLocks leaves half of the lock table to the application. It leaves as little as a fifth
+// if that is what 3,000 locks need, as on a server with default settings.
+func defaultMaxLocks(s *session.Session) int {
+	all := int(s.LockTable / entriesPerLock)
+	return max(all/2, min(3000, all*4/5))
+}
 
 // processName identifies this process in application_name, which allows only printable ASCII.
 func processName(config *pgx.ConnConfig) string {
@@ -165,11 +185,12 @@ func (b *Backend) Capabilities() locker.Capabilities {
 		Backend:     name,
 		MinTTL:      minTTL,
 		Granularity: time.Millisecond,
-		Expiry:      150 * time.Millisecond, // for the server process to exit and a waiter to wake
+		Expiry:      pool.ListenDelay + 150*time.Millisecond, // the server process exits, and a waiter wakes
 		EarlyFree:   locker.EarlyFreeDisconnect | locker.EarlyFreeRestart | locker.EarlyFreeFailover,
 		Notifies:    true,
 		Fencing:     b.fencing,
 		ReportsLoss: true,
+		Shared:      true,
 	}
 }
 

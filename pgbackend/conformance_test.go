@@ -36,12 +36,15 @@ var exampleURL string
 func TestPostgresConformance(t *testing.T) {
 	t.Parallel()
 	server := servertest.Postgres(t, servertest.PostgresOptions{Private: true})
-	conformance.Run(t, pgtest.Harness(t, server, ""))
+	h := pgtest.Harness(t, server, "")
+	conformance.Run(t, h)
 }
 
 func TestConformanceWithoutDDL(t *testing.T) {
 	servertest.Long(t)
-	conformance.Run(t, pgtest.Harness(t, start(t), "&ddl=false"))
+	h := pgtest.Harness(t, start(t), "&ddl=false")
+	h.Records = false // they need a table
+	conformance.Run(t, h)
 }
 
 // The server is not restarted here, because the pooler decides when to reconnect to it.

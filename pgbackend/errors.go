@@ -4,14 +4,12 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"io"
-	"net"
-	"strings"
 
 	"github.com/jackc/pgx/v5/pgconn"
 
 	"github.com/locker/locker"
 	"github.com/locker/locker/internal/backend"
+	"github.com/locker/locker/internal/backend/pgerr"
 	"github.com/locker/locker/pgbackend/internal/session"
 	"github.com/locker/locker/pgbackend/internal/wire"
 )
@@ -24,7 +22,7 @@ var (
 
 // hints explains server errors by SQLSTATE.
 var hints = map[string]string{
-	"25006":                    "transactions are read-only: check default_transaction_read_only",
+	wire.ReadOnlyTransaction:   "transactions are read-only: check default_transaction_read_only",
 	"28000":                    "the server rejected the user or password",
 	"28P01":                    "the server rejected the user or password",
 	"3D000":                    "the database does not exist: check the URL's path",
@@ -41,7 +39,7 @@ func wrap(op, key string, err error) error {
 	if err == nil || errors.Is(err, locker.ErrClosed) {
 		return err
 	}
-	if hint, ok := hints[wire.Code(err)]; ok {
+	if hint, ok := hints[pgerr.Code(err)]; ok {
 		err = fmt.Errorf("%s: %w", hint, err)
 	}
 	if unavailable(err) {
@@ -52,33 +50,17 @@ func wrap(op, key string, err error) error {
 
 // unavailable reports whether err is an outage, as opposed to a mistake in the configuration.
 func unavailable(err error) bool {
-	code := wire.Code(err)
-	switch {
-	case code == wire.UnknownStatement:
+	switch kind := pgerr.Classify(err); {
+	case kind == pgerr.PreparedStatement, kind == pgerr.RolledBack: // the latter is the caller's transaction
 		return false
-	case errors.Is(err, wire.ErrEnded), errors.Is(err, session.ErrNoReply):
+	case kind.Outage(), errors.Is(err, wire.ErrEnded), errors.Is(err, session.ErrNoReply):
 		return true
-	case code != "":
-		return code == wire.TooManyConnections || strings.HasPrefix(code, "57P0") ||
-			code == wire.ProtocolViolation && poolerOutage(err.Error())
-	}
-	if errors.Is(err, session.ErrStandby) || errors.Is(err, pgconn.ErrReadOnlyConnection) {
+	case errors.Is(err, session.ErrStandby), errors.Is(err, wire.ErrReadOnly),
+		errors.Is(err, pgconn.ErrReadOnlyConnection):
 		return true // a failover may be in progress
 	}
-	if _, ok := errors.AsType[*pgconn.ConnectError](err); !ok {
-		return false
-	}
-	if op, ok := errors.AsType[*net.OpError](err); ok {
-		return op.Op != "remote error" // a TLS alert
-	}
-	_, network := errors.AsType[net.Error](err)
-	return network || errors.Is(err, io.EOF) || errors.Is(err, io.ErrUnexpectedEOF)
-}
-
-// poolerOutage goes by the text because PgBouncer uses one code for outages and bad passwords.
-func poolerOutage(text string) bool {
-	return strings.Contains(text, "no more connections") || strings.Contains(text, "cannot connect to server") ||
-		strings.Contains(text, "server login has been failing") || strings.Contains(text, "_timeout (")
+	_, connecting := errors.AsType[*pgconn.ConnectError](err)
+	return connecting && errors.Is(err, context.DeadlineExceeded)
 }
 
 // unanswered marks a deadline that passed without any reply from the server.

@@ -8,3 +8,11 @@ func (b *Backend) StopExpiryTimers() {
 		r.grant.expiry.Stop()
 	}
 }
+
+// AttemptFailed reports whether the request with this ID has seen an attempt fail.
+func (b *Backend) AttemptFailed(id string) bool {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	r := b.requests[id]
+	return r != nil && r.err != nil
+}

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"strconv"
 	"time"
 
 	"github.com/locker/locker"
@@ -26,6 +27,15 @@ func (b *Backend) Extend(ctx context.Context, lease locker.Lease) (locker.Lease,
 		return err
 	})
 	return lease, err
+}
+
+// Shard implements [locker.Sharder]. Each session is a shard.
+func (b *Backend) Shard(lease locker.Lease) string {
+	g, err := b.grantOf(lease)
+	if err != nil {
+		return ""
+	}
+	return strconv.FormatInt(int64(g.slot.SQL), 16)
 }
 
 func (b *Backend) extend(ctx context.Context, g *grant) (locker.Lease, error) {

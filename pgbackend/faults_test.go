@@ -32,7 +32,8 @@ func (c *tapped) Write(p []byte) (int, error) {
 
 func releases(p string) bool { return strings.Contains(p, "EXECUTE locker_release") }
 
-// isHeartbeat reports whether p is a heartbeat and nothing else.
+// isHeartbeat reports whether p is a heartbeat and nothing else. A LISTEN can share a write with
+// a heartbeat, unless the URL has listen=never.
 func isHeartbeat(p []byte) bool {
 	return bytes.Contains(p, []byte("EXECUTE locker_ping")) && !bytes.Contains(p[5:], []byte(";"))
 }
@@ -62,6 +63,26 @@ func dialTapped(onWrite func(c *tapped, p []byte) ([]byte, error)) func(context.
 		conn, err := new(net.Dialer).DialContext(ctx, network, addr)
 		return &tapped{Conn: conn, onWrite: onWrite}, err
 	}
+}
+
+// openChecked opens a Backend whose statements fail if the server applies a timeout of the role or
+// the URL to them. Its locks must have a TTL of long.
+func openChecked(t testing.TB, rawURL string) *pgbackend.Backend {
+	t.Helper()
+	const lifted = "current_setting('statement_timeout') = '0'"
+	const claimed = lifted + " AND coalesce(current_setting('transaction_timeout', true), '0') = '0'"
+	return tap(t, rawURL, func(_ *tapped, p []byte) ([]byte, error) {
+		assert := func(before, condition string) {
+			p = rewritten(p, before, "DO $$BEGIN ASSERT "+condition+", 'a foreign timeout applies'; END$$; "+before)
+		}
+		if isHeartbeat(p) {
+			assert("EXECUTE locker_ping", claimed+" AND current_setting('idle_session_timeout') = '1min'")
+		}
+		assert("SELECT pg_backend_pid(),", lifted)
+		assert("DEALLOCATE ALL", lifted)
+		assert("EXECUTE locker_acquire", claimed)
+		return p, nil
+	})
 }
 
 // dying is a connection that silently drops all traffic once dead is set.

@@ -10,16 +10,14 @@ import (
 	"github.com/locker/locker/pgbackend/internal/pool"
 )
 
+// state is a grant's place in the diagram in the package comment.
 type state uint8
 
 const (
-	stateTrying    state = iota // an attempt is in flight on a shared session
-	stateWaiting                // an attempt is in flight on a session of its own
-	stateHeld                   // the lease is valid
-	stateReleasing              // the release is sent, so later statements find the key free
-	stateUncertain              // a statement failed, and the session may hold the key
-	stateOrphaned               // the connection has ended, and the server may not know yet
-	stateEnded                  // the session does not hold the key
+	statePending state = iota
+	stateHeld
+	stateReleasing
+	stateEnded
 )
 
 // grant tracks a key on one session, from the attempt to take it until it is certainly free.
@@ -27,13 +25,15 @@ type grant struct {
 	backend *Backend
 	request *request
 	slot    *pool.Slot
+	waits   bool // the attempt starts with a wait, on a session of its own
+	joined  bool // it is a reader, and the key had another grant
 	ended   chan struct{}
 
 	state   state
 	lost    bool          // it expired or was revoked before its release
-	token   int64         // 0 until granted
+	token   int64         // 0 until issued
 	start   clock.Reading // read before sending a statement that restarted the idle timeout
-	expiry  *time.Timer
+	expiry  *time.Timer   // nil unless it was held
 	changed chan struct{} // closed at the next change of state; nil if nobody waits for one
 	result  error         // what Release returns, once ended
 }
@@ -47,8 +47,8 @@ func (b *Backend) grantOf(lease locker.Lease) (*grant, error) {
 }
 
 // sessionEnded revokes the leases of a session whose connection has ended.
-func (b *Backend) sessionEnded(s *pool.Session) {
-	b.revoke(locker.ReasonDisconnected, func(g *grant) bool { return g.slot.Session == s })
+func (b *Backend) sessionEnded(s *pool.Member) {
+	b.revoke(locker.ReasonDisconnected, func(g *grant) bool { return g.slot.Member == s })
 }
 
 // revoke ends the matching leases. It tells their holders before it frees the keys.
@@ -136,6 +136,9 @@ func (b *Backend) end(g *grant, result error) {
 	g.setState(stateEnded)
 	g.slot.Free()
 	close(g.ended)
+	if g.joined {
+		b.joined--
+	}
 	id := g.request.key.Lock
 	b.grants[id] = slices.DeleteFunc(b.grants[id], func(other *grant) bool { return other == g })
 	if len(b.grants[id]) == 0 {

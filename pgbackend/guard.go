@@ -9,6 +9,7 @@ import (
 
 	"github.com/locker/locker"
 	"github.com/locker/locker/internal/backend"
+	"github.com/locker/locker/internal/backend/pgerr"
 	"github.com/locker/locker/pgbackend/internal/query"
 	"github.com/locker/locker/pgbackend/internal/wire"
 )
@@ -22,12 +23,13 @@ const GuardTable = `CREATE TABLE IF NOT EXISTS locker_guards (
 
 // Guard makes the database reject a writer that has lost its lock. Call it in the transaction, before
 // any read, with the lock's token. If a higher token is recorded for the key, Guard returns
-// [locker.ErrStaleToken] and the caller must roll back. It needs the table [GuardTable].
+// [locker.ErrStaleToken] and the caller must roll back. It needs the table [GuardTable], which
+// it finds through search_path. All writers of a key must find the same table.
 //
 // Other writers with the same key wait until the transaction ends. Set
 // idle_in_transaction_session_timeout to about the TTL so that a frozen writer cannot block them.
 func Guard(ctx context.Context, tx pgx.Tx, key string, token uint64) error {
-	return guard(ctx, pgxExec(tx), key, token)
+	return guard(ctx, InTx(tx), key, token)
 }
 
 // GuardSQL is [Guard] for database/sql.
@@ -35,15 +37,15 @@ func GuardSQL(ctx context.Context, tx *sql.Tx, key string, token uint64) error {
 	return guard(ctx, sqlExec(tx), key, token)
 }
 
-func guard(ctx context.Context, exec execFunc, key string, token uint64) error {
+func guard(ctx context.Context, exec locker.Tx, key string, token uint64) error {
 	if token == 0 || token > 1<<53 {
 		return wrap("guard", key, fmt.Errorf("invalid token %d", token))
 	}
 	rows, err := exec(ctx, query.Guard, key, int64(token))
 	switch {
-	case wire.Code(err) == wire.LockNotAvailable:
+	case pgerr.Code(err) == wire.LockNotAvailable:
 		return backend.Wrap(name, "guard", key, fmt.Errorf("another transaction is writing under this key: %w", err))
-	case wire.Code(err) == wire.UndefinedTable:
+	case pgerr.Code(err) == wire.UndefinedTable:
 		err = fmt.Errorf("table locker_guards does not exist: create it with GuardTable: %w", err)
 	case err == nil && rows == 0:
 		return fmt.Errorf("%w: %q was written with a greater token than %d", locker.ErrStaleToken, key, token)

@@ -21,6 +21,27 @@ import (
 // long is a TTL that outlasts a test.
 const long = time.Minute
 
+// timeout limits the wait for an event. A busy machine stays below it, and a TTL of long does not.
+const timeout = 10 * time.Second
+
+// manualDeadline returns a context whose deadline passes when expire is called.
+func manualDeadline(t testing.TB) (_ context.Context, expire func()) {
+	ctx, cancel := context.WithCancel(t.Context())
+	return expiring{ctx}, cancel
+}
+
+type expiring struct{ context.Context }
+
+func (c expiring) Err() error {
+	if c.Context.Err() != nil {
+		return context.DeadlineExceeded
+	}
+	return nil
+}
+
+// Value hides the embedded context, from which derived contexts would take context.Canceled.
+func (expiring) Value(any) any { return nil }
+
 // start starts a private server.
 func start(t testing.TB, args ...string) *servertest.Server {
 	t.Helper()
@@ -141,21 +162,9 @@ func withTTL(req locker.Request, ttl time.Duration) locker.Request {
 	return req
 }
 
-func acquire(t testing.TB, l locker.Locker, req locker.Request) locker.Lease {
-	t.Helper()
-	lease, err := l.Acquire(t.Context(), req)
-	if err != nil {
-		t.Fatalf("acquire: %v", err)
-	}
-	return lease
-}
+var acquire = servertest.Acquire
 
-func release(t testing.TB, l locker.Locker, lease locker.Lease) {
-	t.Helper()
-	if err := l.Release(t.Context(), lease); err != nil {
-		t.Fatalf("release: %v", err)
-	}
-}
+var release = servertest.Release
 
 func hold(t testing.TB, client *locker.Client, key string) *locker.Lock {
 	t.Helper()
@@ -218,28 +227,26 @@ func waiters(t testing.TB, l *pgbackend.Backend, key string) int {
 	return holding.Waiters
 }
 
-func granted(t testing.TB, answered <-chan answer) locker.Lease {
+func receive[T any](t testing.TB, what string, from <-chan T) (value T) {
 	t.Helper()
 	select {
-	case a := <-answered:
-		if a.err != nil {
-			t.Fatalf("a waiter: %v", a.err)
-		}
-		return a.lease
-	case <-time.After(10 * time.Second):
-		t.Fatal("a waiter was not granted the lock in 10 s")
-		panic("unreachable")
+	case value = <-from:
+	case <-time.After(timeout):
+		t.Fatalf("timed out waiting for %s", what)
 	}
+	return value
 }
 
-func eventually(t testing.TB, what string, is func() bool) {
+func granted(t testing.TB, answered <-chan answer) locker.Lease {
 	t.Helper()
-	for deadline := time.Now().Add(10 * time.Second); !is(); time.Sleep(time.Millisecond) {
-		if time.Now().After(deadline) {
-			t.Fatalf("timed out waiting until %s", what)
-		}
+	a := receive(t, "a waiter's grant", answered)
+	if a.err != nil {
+		t.Fatalf("a waiter: %v", a.err)
 	}
+	return a.lease
 }
+
+var eventually = servertest.Eventually
 
 // awaitFree polls until observer gets the key "k", and returns the time.
 func awaitFree(t testing.TB, observer locker.Locker) time.Time {
@@ -277,14 +284,8 @@ func revocable(t testing.TB, l locker.Locker, key string, ttl time.Duration) (lo
 
 func wantDisconnected(t testing.TB, lost <-chan locker.Reason) {
 	t.Helper()
-	const want, within = locker.ReasonDisconnected, time.Second
-	select {
-	case reason := <-lost:
-		if reason != want {
-			t.Errorf("lost with reason %v, want %v", reason, want)
-		}
-	case <-time.After(within):
-		t.Errorf("the loss was not reported in %v", within)
+	if reason := receive(t, "the report of the loss", lost); reason != locker.ReasonDisconnected {
+		t.Errorf("lost with reason %v, want %v", reason, locker.ReasonDisconnected)
 	}
 }
 

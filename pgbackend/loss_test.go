@@ -4,7 +4,9 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"net"
 	"regexp"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -76,12 +78,18 @@ func TestPartialHeartbeat(t *testing.T) {
 func cutHeartbeat(t *testing.T, observer locker.Locker, rawURL string, ttl time.Duration, sent int) {
 	key := fmt.Sprint("k", sent)
 	var cut atomic.Bool
-	l := tap(t, rawURL, func(_ *tapped, p []byte) ([]byte, error) {
+	l := tap(t, rawURL+"&listen=never", func(c *tapped, p []byte) ([]byte, error) {
 		switch {
 		case cut.Load():
 			return nil, nil
 		case isHeartbeat(p):
 			cut.Store(true)
+			// A duplicate keeps the socket open, so that only the server can end the session.
+			if duplicate, err := c.Conn.(*net.TCPConn).File(); err != nil {
+				t.Error(err)
+			} else {
+				t.Cleanup(func() { _ = duplicate.Close() })
+			}
 			return p[:min(sent, len(p)-1)], nil
 		}
 		return p, nil
@@ -93,7 +101,7 @@ func cutHeartbeat(t *testing.T, observer locker.Locker, rawURL string, ttl time.
 		return
 	}
 	go func() { _, _ = l.Extend(t.Context(), lease) }()
-	ctx, cancel := context.WithTimeout(t.Context(), ttl+time.Second)
+	ctx, cancel := context.WithTimeout(t.Context(), timeout)
 	defer cancel()
 	_, err = observer.Acquire(ctx, request(key))
 	if early := early(lease, time.Now()); err != nil || early > 0 || !cut.Load() {
@@ -138,6 +146,7 @@ func TestReleaseFreesNothing(t *testing.T) {
 	})
 	lease := acquire(t, l, request("k"))
 	_, lost := revocable(t, l, "neighbor", long)
+	acquire(t, l, request("third")) // LISTEN is sent by now, so the heartbeat is written alone
 	if _, err := l.Extend(t.Context(), lease); err != nil {
 		t.Fatal(err)
 	}
@@ -152,7 +161,7 @@ func TestLateHeartbeatReply(t *testing.T) {
 	t.Parallel()
 	rawURL := shared(t)
 	observer := open(t, rawURL)
-	l := tap(t, rawURL, func(_ *tapped, p []byte) ([]byte, error) {
+	l := tap(t, rawURL+"&listen=never", func(_ *tapped, p []byte) ([]byte, error) {
 		if releases(string(p)) {
 			return nil, nil
 		}
@@ -232,6 +241,33 @@ func TestFailedStatement(t *testing.T) {
 					t.Error("no statement failed")
 				}
 			})
+		}
+	}
+}
+
+// A canceled statement can take its session locks and still lose its row. Here each statement of
+// an attempt does so in turn.
+func TestCanceledAttemptLeavesNoMarker(t *testing.T) {
+	t.Parallel()
+	admin := direct(t, shared(t))
+	execute := regexp.MustCompile("EXECUTE locker_[^;\x00]*")
+	for n, canceled := 0, true; canceled; n++ {
+		var armed, hit atomic.Bool
+		armed.Store(true)
+		l := tap(t, shared(t)+"&application_name=canceled", func(_ *tapped, p []byte) ([]byte, error) {
+			statements := execute.FindAllString(string(p), -1)
+			if !strings.Contains(string(p), "EXECUTE locker_acquire") || !armed.Swap(false) || n >= len(statements) {
+				return p, nil
+			}
+			hit.Store(true)
+			return rewritten(p, statements[n], "EXPLAIN ANALYZE "+statements[n]+"; DO $$BEGIN RAISE query_canceled; END$$"), nil
+		})
+		cycle(t, l, 0)
+		left := column(t, admin, "SELECT classid || '/' || objid FROM pg_locks JOIN pg_stat_activity USING (pid) "+
+			"WHERE application_name LIKE 'locker % canceled' AND locktype = 'advisory' "+
+			"AND (objsubid = 2 OR mode <> 'ShareLock' OR classid = x'6c6f636b'::int)")
+		if canceled = hit.Load(); len(left) > 0 || n == 0 && !canceled {
+			t.Fatalf("statement %d, canceled %t: the locks %q remain", n, canceled, left)
 		}
 	}
 }

@@ -74,27 +74,20 @@ func TestReleaseWithoutReply(t *testing.T) {
 func TestAcquireWithoutReply(t *testing.T) {
 	servertest.Long(t)
 	t.Parallel()
+	ctx, expire := manualDeadline(t)
 	var died atomic.Bool
 	b := tap(t, shared(t), func(c *tapped, p []byte) ([]byte, error) {
 		if strings.Contains(string(p), "EXECUTE locker_acquire") && died.CompareAndSwap(false, true) {
+			expire()
 			c.onWrite = func(*tapped, []byte) ([]byte, error) { return nil, nil }
 			return nil, nil
 		}
 		return p, nil
 	})
-	ctx, cancel := context.WithTimeout(t.Context(), 300*time.Millisecond)
-	defer cancel()
 	if _, err := b.Acquire(ctx, request("k")); !errors.Is(err, context.DeadlineExceeded) {
 		t.Fatalf("an Acquire without an answer: %v", err)
 	}
-	time.Sleep(2 * time.Second)
-	ctx, cancel = context.WithTimeout(t.Context(), 3*time.Second)
-	defer cancel()
-	lease, err := b.Acquire(ctx, request("k"))
-	if err != nil {
-		t.Fatal(err)
-	}
-	release(t, b, lease)
+	release(t, b, granted(t, wait(t.Context(), b, request("k"))))
 }
 
 // tunnel is a connection that a deadline closes, as with WebSocket tunnels.
@@ -152,18 +145,25 @@ func TestWithdrawBeforeReply(t *testing.T) {
 	req := request("k")
 	answered := wait(t.Context(), b, req)
 	<-asked
-	ctx, cancel := context.WithTimeout(t.Context(), 50*time.Millisecond)
-	defer cancel()
-	if err := b.Release(ctx, locker.Lease{Key: "k", ID: req.ID}); !errors.Is(err, context.DeadlineExceeded) {
-		t.Errorf("withdraw: got %v, want DeadlineExceeded", err)
-	}
+	ctx, expire := manualDeadline(t)
+	withdrawn := make(chan error, 1)
+	go func() { withdrawn <- b.Release(ctx, locker.Lease{Key: "k", ID: req.ID}) }()
 	select {
 	case got := <-answered:
 		if got.err == nil {
 			t.Error("a request that was withdrawn was granted")
 		}
-	case <-time.After(time.Second):
+	case <-time.After(2 * time.Second): // after 3 s the silent session is given up anyway
 		t.Error("a request that was withdrawn is still running")
+	}
+	select {
+	case err := <-withdrawn:
+		t.Fatalf("withdraw returned %v while the attempt has no reply", err)
+	case <-time.After(50 * time.Millisecond):
+	}
+	expire()
+	if err := receive(t, "the withdrawal", withdrawn); !errors.Is(err, context.DeadlineExceeded) {
+		t.Errorf("withdraw: got %v, want DeadlineExceeded", err)
 	}
 }
 
@@ -306,17 +306,21 @@ func TestServerStaysDown(t *testing.T) {
 	servertest.Long(t)
 	t.Parallel()
 	server := start(t)
-	b := open(t, server.URL)
-	acquire(t, b, withTTL(request("neighbor"), 2*time.Second))
+	var attempts atomic.Int64
+	b := tap(t, server.URL, func(_ *tapped, p []byte) ([]byte, error) {
+		attempts.Add(int64(strings.Count(string(p), "EXECUTE locker_acquire")))
+		return p, nil
+	})
+	acquire(t, b, request("neighbor"))
 	if err := server.Pause(t.Context()); err != nil {
 		t.Fatal(err)
 	}
 	answer := make(chan error, 1)
 	go func() {
-		_, err := b.Acquire(context.Background(), withTTL(try("k"), 2*time.Second))
+		_, err := b.Acquire(context.Background(), try("k"))
 		answer <- err
 	}()
-	time.Sleep(100 * time.Millisecond)
+	eventually(t, "the attempt is sent", func() bool { return attempts.Load() > 1 })
 	if err := server.Kill(t.Context()); err != nil {
 		t.Fatal(err)
 	}
@@ -342,9 +346,12 @@ func TestDeadlineDuringOutage(t *testing.T) {
 		}
 		return p, nil
 	})
-	ctx, cancel := context.WithTimeout(t.Context(), 300*time.Millisecond)
-	defer cancel()
-	if _, err := l.Acquire(ctx, request("k")); !errors.Is(err, context.DeadlineExceeded) || !errors.Is(err, locker.ErrUnavailable) {
+	ctx, expire := manualDeadline(t)
+	req := request("k")
+	answered := wait(ctx, l, req)
+	eventually(t, "the attempt has failed", func() bool { return l.AttemptFailed(req.ID) })
+	expire()
+	if err := receive(t, "Acquire", answered).err; !errors.Is(err, context.DeadlineExceeded) || !errors.Is(err, locker.ErrUnavailable) {
 		t.Errorf("got %v, want DeadlineExceeded and ErrUnavailable", err)
 	}
 }
@@ -354,7 +361,7 @@ func TestSlowSetup(t *testing.T) {
 	servertest.Long(t)
 	t.Parallel()
 	rawURL := shared(t)
-	const ttl = 500 * time.Millisecond
+	const ttl = time.Second
 	holder := open(t, rawURL)
 	l := tap(t, rawURL, func(c *tapped, p []byte) ([]byte, error) {
 		if strings.Contains(string(p), "server_version_num") {

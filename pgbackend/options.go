@@ -18,29 +18,49 @@ const (
 	DefaultSequence = "public.locker_tokens"
 )
 
-// Options configures a Backend. The zero value is valid.
+// Options configures a Backend. The zero value is valid. Fields may be added.
 type Options struct {
 	// Prefix is hashed into every lock ID, so programs with different prefixes share no locks.
 	// The default is DefaultPrefix.
 	Prefix string
-	// Waiters is the maximum number of connections that wait for busy keys. The default is
-	// DefaultWaiters, or fewer if MaxConns is small.
+	// Waiters is the maximum number of connections that wait for busy keys.
+	// The default is DefaultWaiters, or fewer if MaxConns is small.
 	Waiters int
 	// Sequence names the token sequence, as schema.name. The default is DefaultSequence.
 	Sequence string
-	// WithoutDDL stops the backend from creating the sequence.
+	// WithoutDDL stops the backend from creating the sequence and the table for records.
 	WithoutDDL bool
 	// Logger receives configuration warnings. The default discards them.
 	Logger *slog.Logger
 	// MaxConns is the maximum number of connections. It must be at least Waiters + 2.
-	// The default is Waiters + 6.
+	// From Waiters + 4, one is set aside for records, and from Waiters + 7, two. Below that, records
+	// take turns with waiters. The default is Waiters + 8.
 	MaxConns int
 	// MaxLocks is the maximum number of locks held at once. Past it, Acquire fails. The default
-	// fills half of the server's lock table: 1,600 locks on a server with default settings.
+	// depends on the size of the server's lock table, and is 3,000 with default settings.
 	MaxLocks int
 	// BeforeConnect, if not nil, runs before each connection. See [ConnectHookFunc].
 	BeforeConnect ConnectHook
+	// Listen selects the sessions that listen for [Backend.Break]. The default is ListenAuto.
+	Listen Listen
 }
+
+// Listen selects the sessions that run LISTEN to hear requests from [Backend.Break].
+//
+// A session that listens gives up just the lock that Break names. One that does not is terminated,
+// with all its locks. But every NOTIFY in the database wakes every session that listens, so dozens
+// of them slow down an application that uses NOTIFY.
+type Listen uint8
+
+// The values of Listen. A session stops listening some time after it no longer qualifies.
+const (
+	ListenAuto   Listen = iota // sessions with several locks, or with one for more than 0.1 s
+	ListenAlways               // sessions with any lock, so that Break need not wait
+	ListenNever                // no session
+)
+
+// listenFrom is the number of locks from which a session listens at once; 0 is never.
+var listenFrom = map[Listen]int{ListenAuto: 2, ListenAlways: 1, ListenNever: 0}
 
 // A ConnectHook adjusts a copy of the configuration before each connection, for example to set a
 // short-lived password. It must be safe for concurrent use.
@@ -68,7 +88,7 @@ func (o *Options) normalize() error {
 		o.Waiters = max(1, min(DefaultWaiters, (o.MaxConns-1)/2))
 	}
 	o.Waiters = cmp.Or(o.Waiters, DefaultWaiters)
-	o.MaxConns = cmp.Or(o.MaxConns, o.Waiters+6)
+	o.MaxConns = cmp.Or(o.MaxConns, o.Waiters+8)
 
 	blank := func(r rune) bool { return unicode.IsSpace(r) || unicode.IsControl(r) }
 	switch {
@@ -79,6 +99,8 @@ func (o *Options) normalize() error {
 		return fmt.Errorf("cannot use %d waiters: want 1 to 1000", o.Waiters)
 	case o.MaxConns < o.Waiters+2:
 		return fmt.Errorf("max_conns is %d: want at least %d (waiters + 2)", o.MaxConns, o.Waiters+2)
+	case o.Listen > ListenNever:
+		return fmt.Errorf("invalid Listen value %d", o.Listen)
 	case o.MaxLocks < 0:
 		return fmt.Errorf("max_locks is %d: want a positive number", o.MaxLocks)
 	}

@@ -7,6 +7,7 @@ import (
 	"math/rand/v2"
 	"net"
 	"strconv"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -146,27 +147,20 @@ func TestSessionPooler(t *testing.T) {
 			pooler := servertest.PgBouncer(t, server, "session", c.line)
 			more := "&prefix=" + pooler.Addr + ":"
 			l, next, observer := open(t, pooler.URL+more), open(t, pooler.URL+more), open(t, server.URL+more)
-			const ttl = time.Second
+			const ttl, renewedTTL = time.Second, 2 * time.Second
 
-			client, err := locker.New(l, locker.WithTTL(ttl))
+			// This lock is renewed while the other checks run.
+			client, err := locker.New(l, locker.WithTTL(renewedTTL))
 			if err != nil {
 				t.Fatal(err)
 			}
 			defer client.Close()
-			lock := hold(t, client, "k")
-			if _, err := observer.Acquire(t.Context(), try("k")); !errors.Is(err, locker.ErrHeld) {
+			lock := hold(t, client, "renewed")
+			outlived := time.After(renewedTTL * 5 / 4)
+			if _, err := observer.Acquire(t.Context(), try("renewed")); !errors.Is(err, locker.ErrHeld) {
 				t.Errorf("acquire of a lock that is held behind a pooler: %v, want ErrHeld", err)
 			}
-			waiting := waitAtServer(t, next, request("k"))
-			select {
-			case <-lock.Done():
-				t.Errorf("lost under a heartbeat: %v", lock.Err())
-			case <-time.After(ttl * 3 / 2):
-			}
-			if err := lock.Release(t.Context()); err != nil {
-				t.Error(err)
-			}
-			release(t, next, granted(t, waiting))
+			waiting := waitAtServer(t, next, request("renewed"))
 			// The pooler must not keep the locks of a closed client.
 			gone := open(t, pooler.URL+more)
 			acquire(t, gone, withTTL(try("k"), ttl))
@@ -178,8 +172,7 @@ func TestSessionPooler(t *testing.T) {
 				heir := open(t, pooler.URL+more)
 				release(t, heir, acquire(t, heir, withTTL(try("another"), long)))
 			}
-			looked := time.Now()
-			if free := awaitFree(t, observer); min(free.Sub(closed)-ttl, free.Sub(looked)) > 500*time.Millisecond {
+			if free := awaitFree(t, observer); free.Sub(closed) > timeout { // an heir would keep it for long
 				t.Errorf("a lock was free %v after its client was closed", free.Sub(closed))
 			}
 			// The server enforces the TTL.
@@ -195,6 +188,11 @@ func TestSessionPooler(t *testing.T) {
 				}
 			default:
 			}
+			<-outlived
+			if err := lock.Release(t.Context()); err != nil {
+				t.Errorf("release of the renewed lock: %v", err)
+			}
+			release(t, next, granted(t, waiting))
 			// The end of the session is reported through the pooler.
 			lease, lost = revocable(t, l, "evicted", long)
 			session, ok, err := observer.InspectSession(t.Context(), "evicted")
@@ -207,6 +205,40 @@ func TestSessionPooler(t *testing.T) {
 				t.Errorf("release after the end of the session: %v, want ErrLost", err)
 			}
 		})
+	}
+}
+
+// PgBouncer before 1.21 hands a server connection to the next client after the first reply. If this
+// process exited with more statements in flight, that client would get their replies.
+func TestNoPipeliningBehindPooler(t *testing.T) {
+	t.Parallel()
+	server := start(t)
+	var slow atomic.Bool
+	var most atomic.Int64
+	l := tap(t, servertest.PgBouncer(t, server, "session").URL, func(c *tapped, p []byte) ([]byte, error) {
+		if slow.Load() {
+			time.Sleep(5 * time.Millisecond) // let statements queue up
+			most.Store(max(most.Load(), int64(strings.Count(string(p), "\x00Q\x00")+1)))
+		}
+		return p, nil
+	})
+	cycle(t, l, 0)
+	slow.Store(true)
+	var all sync.WaitGroup
+	for i := range 20 {
+		all.Go(func() {
+			lease, err := l.Acquire(t.Context(), request(strconv.Itoa(i)))
+			if err == nil {
+				_, err = l.Extend(t.Context(), lease)
+			}
+			if err = errors.Join(err, l.Release(t.Context(), lease)); err != nil {
+				t.Error(err)
+			}
+		})
+	}
+	all.Wait()
+	if most.Load() != 1 {
+		t.Errorf("%d statements were written at once", most.Load())
 	}
 }
 
@@ -230,7 +262,7 @@ func TestExhaustedPooler(t *testing.T) {
 // A heartbeat that reaches another session revokes the lock.
 func TestHeartbeatOnForeignSession(t *testing.T) {
 	t.Parallel()
-	l := tap(t, shared(t), func(_ *tapped, p []byte) ([]byte, error) {
+	l := tap(t, shared(t)+"&listen=never", func(_ *tapped, p []byte) ([]byte, error) {
 		if isHeartbeat(p) {
 			p = rewritten(p, "locker_ping", "unknown")
 		}

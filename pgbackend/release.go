@@ -69,11 +69,8 @@ func (b *Backend) free(g *grant) {
 		g.expiry.Stop()
 		g.slot.Unpin()
 	}
-	next, sql := stateReleasing, g.slot.SQL.Release(g.request.key, g.token)
-	if g.token == 0 { // the attempt failed at an unknown point
-		next, sql = stateUncertain, g.slot.SQL.Unlock(g.request.key.Lock)
-	}
-	g.setState(next)
+	g.setState(stateReleasing)
+	sql := g.slot.SQL.Release(g.request.key, g.request.mode(), g.token)
 	reply := g.slot.Send(sql)
 	b.gate.Go(func(ctx context.Context) {
 		result := b.confirmRelease(ctx, g, sql, reply)
@@ -90,24 +87,21 @@ func (b *Backend) free(g *grant) {
 // If the server fails the statement, it is repeated, because closing the session would revoke its
 // other locks. That is the last resort, after one TTL.
 func (b *Backend) confirmRelease(ctx context.Context, g *grant, sql string, reply *wire.Reply) error {
-	sent := reply.Sent
+	began, original := time.Now(), reply
 	for first := true; ; first = false {
 		var freed bool
 		err := reply.Scan(ctx, &freed)
 		abortIfForeign(g.slot, err)
 		switch {
-		case freed, err == nil && (!first || g.token == 0):
+		case freed, err == nil && (!first || g.expiry == nil):
 			return nil
 		case err == nil:
 			g.slot.Abort(errors.New("the session's locks were released by someone else"))
 			return locker.ErrLost
-		case g.slot.Err() != nil || time.Since(sent) > g.request.TTL:
+		case g.slot.Err() != nil || time.Since(began) > g.request.TTL:
 			g.slot.Abort(err)
-			return b.awaitOrphan(ctx, g, !sent.IsZero())
+			return b.awaitOrphan(ctx, g, original.Sent())
 		}
-		b.mu.Lock()
-		g.setState(stateUncertain)
-		b.mu.Unlock()
 		if err := awaitFor(ctx, nil, releaseRetry); err != nil {
 			return err
 		}
@@ -118,9 +112,6 @@ func (b *Backend) confirmRelease(ctx context.Context, g *grant, sql string, repl
 // awaitOrphan waits until the server has ended the grant's session, and infers whether the lock
 // lasted until its release.
 func (b *Backend) awaitOrphan(ctx context.Context, g *grant, releaseSent bool) error {
-	b.mu.Lock()
-	g.setState(stateOrphaned)
-	b.mu.Unlock()
 	if err := await(ctx, g.slot.Gone()); err != nil {
 		return err
 	}

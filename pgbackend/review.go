@@ -27,8 +27,9 @@ func (b *Backend) review(ctx context.Context) ([]locker.Finding, error) {
 		return nil, err
 	}
 	var canWait bool
-	var standbys int64
-	if err := control.Send(query.Review).Scan(ctx, &canWait, &standbys); err != nil {
+	var standbys, guards int64
+	var schemas string
+	if err := control.Send(query.Review).Scan(ctx, &canWait, &standbys, &guards, &schemas); err != nil {
 		return nil, err
 	}
 	pooler := "no connection pooler detected"
@@ -44,6 +45,9 @@ func (b *Backend) review(ctx context.Context) ([]locker.Finding, error) {
 			"the role cannot wait for locks: grant it USAGE ON LANGUAGE plpgsql"),
 		finding("capacity", b.opts.MaxLocks <= defaultMaxLocks(control), limit,
 			limit+": lower max_locks or raise max_locks_per_transaction"),
+		finding("guard", guards < 2, "the database has at most one guard table",
+			"the schemas "+schemas+" each have a table locker_guards, and Guard follows search_path: "+
+				"writers that use different tables do not fence each other"),
 		finding("replicas", standbys == 0, "no standby is connected",
 			"locks are not replicated: a failover frees them, and the old primary grants them until it is stopped"),
 	}, nil

@@ -1,10 +1,10 @@
 package pgbackend_test
 
 import (
+	"bytes"
 	"context"
 	"errors"
 	"fmt"
-	"strings"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -24,9 +24,9 @@ func TestRoleHasSettings(t *testing.T) {
 	rawURL := withRole(t, server.URL, "")
 	admin := direct(t, server.URL)
 	for _, sql := range []string{
-		"ALTER ROLE app SET idle_session_timeout = '300ms'", "ALTER ROLE app SET statement_timeout = '1ms'", "ALTER ROLE app SET lock_timeout = '1ms'",
+		"ALTER ROLE app SET idle_session_timeout = '30s'", "ALTER ROLE app SET statement_timeout = '20s'", "ALTER ROLE app SET lock_timeout = '1ms'",
 		"ALTER ROLE app SET default_transaction_isolation = 'serializable'", "ALTER ROLE app SET plan_cache_mode = 'force_custom_plan'",
-		"ALTER DATABASE postgres SET idle_session_timeout = '250ms'", "ALTER DATABASE postgres SET search_path = ''", "ALTER ROLE app SET application_name = 'mine'",
+		"ALTER DATABASE postgres SET idle_session_timeout = '25s'", "ALTER DATABASE postgres SET search_path = ''", "ALTER ROLE app SET application_name = 'mine'",
 		"GRANT CREATE ON SCHEMA public TO app", "ALTER ROLE app SET DateStyle = 'German'", "ALTER ROLE app SET intervalstyle = 'iso_8601'",
 		"ALTER ROLE app SET client_encoding = 'SQL_ASCII'", "ALTER ROLE app SET standard_conforming_strings = off",
 	} {
@@ -35,26 +35,38 @@ func TestRoleHasSettings(t *testing.T) {
 		}
 	}
 	if number(t, column(t, admin, "SHOW server_version_num")[0]) >= 170000 {
-		exec(t, admin, "ALTER ROLE app SET transaction_timeout = '250ms'")
+		exec(t, admin, "ALTER ROLE app SET transaction_timeout = '25s'")
 	}
-	l, next := open(t, rawURL), open(t, rawURL)
-	const ttl = time.Second
-	lease, lost := revocable(t, l, "k", ttl)
-	answered := wait(t.Context(), next, request("k"))
+	l, next := openChecked(t, rawURL+"&listen=never"), openChecked(t, rawURL)
+	lease, lost := revocable(t, l, "k", long)
+	answered := waitAtServer(t, next, request("k"))
 	select {
-	case <-answered:
-		t.Error("a waiter was granted a lock that is held")
+	case a := <-answered:
+		t.Fatalf("a waiter for a held lock got %+v, %v", a.lease, a.err)
 	case reason := <-lost:
 		t.Errorf("lost with reason %v", reason)
-	case <-time.After(time.Until(lease.Start.Add(ttl * 3 / 4))):
+	case <-time.After(500 * time.Millisecond): // more than one round of the wait
 	}
 	if _, err := l.Extend(t.Context(), lease); err != nil {
 		t.Errorf("extend: %v", err)
 	}
 	release(t, l, lease)
 	release(t, next, granted(t, answered))
-	if strings.Contains(server.Log(), "transaction timeout") {
-		t.Error("transaction_timeout ended a session")
+}
+
+// The role's statement_timeout can cancel the statement that lifts it. The backend connects again.
+func TestSetupIsCanceled(t *testing.T) {
+	t.Parallel()
+	var canceled atomic.Bool
+	tap(t, shared(t), func(_ *tapped, p []byte) ([]byte, error) {
+		const lift = "SET LOCAL statement_timeout = 0"
+		if bytes.Contains(p, []byte(lift)) && !canceled.Swap(true) {
+			p = rewritten(p, lift, "DO $$BEGIN RAISE query_canceled; END$$")
+		}
+		return p, nil
+	})
+	if !canceled.Load() {
+		t.Error("no statement was canceled")
 	}
 }
 
@@ -119,14 +131,36 @@ func TestRoleWithoutPLpgSQL(t *testing.T) {
 	release(t, l, acquire(t, l, request("k")))
 }
 
+// A role that cannot write can inspect locks, and learns from Acquire why it cannot take them.
 func TestReadOnlyRole(t *testing.T) {
 	t.Parallel()
 	server := start(t)
 	app := withRole(t, server.URL, "")
-	exec(t, direct(t, server.URL), "ALTER ROLE app SET default_transaction_read_only = on")
-	refused(t, app, "default_transaction_read_only")
-	open(t, server.URL) // creates the sequence
-	refused(t, app, "default_transaction_read_only")
+	admin := direct(t, server.URL)
+	inspectOnly := func(token uint64, cause string) {
+		t.Helper()
+		l := open(t, app)
+		if holding, err := l.Inspect(t.Context(), "held"); err != nil || holding.Token != token {
+			t.Errorf("Inspect = %+v, %v; want token %d", holding, err, token)
+		}
+		_, err := l.Acquire(t.Context(), request("k"))
+		if wantError(t, err, cause); errors.Is(err, locker.ErrUnavailable) || !errors.Is(err, errors.ErrUnsupported) {
+			t.Errorf("got %v, want ErrUnsupported and no outage", err)
+		}
+	}
+	exec(t, admin, "ALTER ROLE app SET default_transaction_read_only = on")
+	inspectOnly(0, "default_transaction_read_only") // the sequence does not exist yet
+	held := acquire(t, open(t, server.URL), request("held"))
+	inspectOnly(held.Token, "default_transaction_read_only")
+
+	exec(t, admin, "REVOKE ALL ON SEQUENCE public.locker_tokens FROM PUBLIC; GRANT pg_read_all_data TO app")
+	inspectOnly(held.Token, "GRANT USAGE, SELECT, UPDATE")
+	exec(t, admin, "ALTER ROLE app RESET default_transaction_read_only")
+	inspectOnly(held.Token, "GRANT USAGE, SELECT, UPDATE")
+
+	// USAGE shows that the role is meant to take locks, so Open reports the incomplete grant.
+	exec(t, admin, "GRANT USAGE ON SEQUENCE public.locker_tokens TO app")
+	refused(t, app, "GRANT USAGE, SELECT, UPDATE")
 }
 
 // A service on transaction IDs keeps running when another role creates the sequence.

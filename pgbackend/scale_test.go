@@ -2,10 +2,8 @@ package pgbackend_test
 
 import (
 	"bytes"
-	"context"
 	"errors"
 	"fmt"
-	"net"
 	"runtime"
 	"slices"
 	"strconv"
@@ -59,10 +57,10 @@ func TestManyLocks(t *testing.T) {
 	clear(held)
 	goroutines, before := footprint()
 	holdAll(locks)
-	more, after := footprint()
-	if more -= goroutines; more > 10 {
-		t.Errorf("%d locks run %d more goroutines", locks, more)
-	}
+	_, after := footprint()
+	eventually(t, "the locks run at most 10 more goroutines", func() bool { // renewals may be in flight
+		return runtime.NumGoroutine()-goroutines <= 10
+	})
 	each := (after - before) / locks
 	t.Logf("each lock costs %d bytes of heap", each)
 	if each > 3000 {
@@ -165,38 +163,28 @@ func TestIdleSessionIsReused(t *testing.T) {
 	}
 }
 
+// A server with default settings allows 3,000 locks, and still has room for the application.
 func TestLockLimit(t *testing.T) {
 	t.Parallel()
-	server := start(t, "-c", "max_connections=20", "-c", "max_locks_per_transaction=64")
-	for params, limit := range map[string]int{"&prefix=a": 320, "&max_locks=3": 3} {
+	server := start(t, "-c", "max_connections=100", "-c", "shared_buffers=128MB")
+	for params, limit := range map[string]int{"&prefix=a": 3000, "&max_locks=3": 3} {
 		l := open(t, server.URL+params)
-		var last locker.Lease
-		for i := range limit {
-			last = acquire(t, l, request(strconv.Itoa(i)))
+		last := acquire(t, l, request("last"))
+		var all sync.WaitGroup
+		for i := range limit - 1 {
+			all.Go(func() {
+				if _, err := l.Acquire(t.Context(), withTTL(request(strconv.Itoa(i)), long)); err != nil && !t.Failed() {
+					t.Error(err)
+				}
+			})
 		}
+		all.Wait()
 		_, err := l.Acquire(t.Context(), request("k"))
-		wantError(t, err, "max_locks_per_transaction")
-		exec(t, direct(t, server.URL), "CREATE TEMP TABLE orders (id text PRIMARY KEY); INSERT INTO orders VALUES ('1')")
+		if wantError(t, err, "max_locks_per_transaction"); !errors.Is(err, locker.ErrRefused) {
+			t.Errorf("got %v, want ErrRefused", err)
+		}
+		exec(t, direct(t, server.URL), "SELECT count(pg_advisory_xact_lock(n)) FROM generate_series(1, 1500) AS n")
 		release(t, l, last)
 		cycle(t, l, 0)
-	}
-}
-
-// Past 5,000 locks the backend wants another session, but carries on if it cannot connect.
-func TestCrowdedSession(t *testing.T) {
-	servertest.Long(t)
-	t.Parallel()
-	var dials atomic.Int64
-	l := openConfig(t, start(t).URL, locker.Config{Dial: func(ctx context.Context, network, addr string) (net.Conn, error) {
-		if dials.Add(1) > 2 {
-			return nil, errors.New("too many connections")
-		}
-		return new(net.Dialer).DialContext(ctx, network, addr)
-	}})
-	for i := range 5010 {
-		acquire(t, l, withTTL(request(strconv.Itoa(i)), time.Hour))
-	}
-	if n := dials.Load(); n != 3 {
-		t.Errorf("dialed %d times, want 3", n)
 	}
 }

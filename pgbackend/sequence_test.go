@@ -191,8 +191,8 @@ func TestLockedSequence(t *testing.T) {
 	servertest.Long(t)
 	// Not parallel: on a starved machine, the requests below pile up ahead of the heartbeat.
 	server := start(t)
-	b := open(t, server.URL)
-	client, err := locker.New(b, locker.WithTTL(time.Second))
+	b := open(t, server.URL+"&max_conns=3") // all locks share one session, whatever their TTLs
+	client, err := locker.New(b, locker.WithTTL(2*time.Second))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -226,14 +226,14 @@ func TestLockedSequence(t *testing.T) {
 	}
 	var held sync.WaitGroup
 	for i := range 16 {
-		held.Go(func() {
-			if _, err := b.Acquire(t.Context(), withTTL(try(fmt.Sprint("held", i)), time.Second)); !errors.Is(err, locker.ErrHeld) {
+		held.Go(func() { // each waits up to a tenth of its TTL for one of them to find the sequence free
+			if _, err := b.Acquire(t.Context(), try(fmt.Sprint("held", i))); !errors.Is(err, locker.ErrHeld) {
 				t.Errorf("a lock that another holds, after the migration: %v, want ErrHeld", err)
 			}
 		})
 	}
 	held.Wait()
-	release(t, b, acquire(t, b, withTTL(try("other"), time.Second)))
+	release(t, b, acquire(t, b, try("other")))
 	if err := client.Close(); err != nil {
 		t.Error(err)
 	}

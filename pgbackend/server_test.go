@@ -111,7 +111,7 @@ func TestServerIsTooOld(t *testing.T) {
 		"130023": "PostgreSQL 13 is not supported", "90624": "PostgreSQL 9", "": "14 or later",
 		"150018": "ignores idle_session_timeout",
 	} {
-		addr := listen(t, fakeServer([]string{"4711", version, "f", "6400"}, []string{"0"}))
+		addr := listen(t, fakeServer([]string{"4711", version, "f", "", "6400"}, []string{"0"}))
 		refused(t, "postgres://postgres:secret@"+addr+"/postgres?sslmode=disable", words)
 	}
 }
@@ -124,7 +124,7 @@ func TestStrayFirstReply(t *testing.T) {
 		if connections.Add(1) == 1 {
 			fakeServer()(c)
 		} else {
-			fakeServer([]string{"4711", "130023", "f", "6400"})(c)
+			fakeServer([]string{"4711", "130023", "f", "", "6400"})(c)
 		}
 	})
 	refused(t, "postgres://postgres:secret@"+addr+"/postgres?sslmode=disable", "PostgreSQL 13")
@@ -144,6 +144,46 @@ func TestServerIsStandby(t *testing.T) {
 		t.Errorf("a key locked through both addresses: %v, want ErrHeld at the primary", err)
 	}
 	release(t, finds, lease)
+}
+
+// In a switchover the former primary stays up, but read-only. Clients leave it for the next host.
+func TestSwitchover(t *testing.T) {
+	t.Parallel()
+	for name, params := range map[string]string{"sequence": "", "transaction IDs": "&ddl=false"} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			former, next := start(t), start(t)
+			both := strings.Replace(former.URL, former.Addr, former.Addr+","+next.Addr, 1) + params
+			holder, idle, operator, stranded := open(t, both), open(t, both), open(t, both), open(t, former.URL+params)
+			lease, lost := revocable(t, holder, "held", long)
+			cycle(t, idle, 0)
+			cycle(t, stranded, 0)
+
+			admin := direct(t, former.URL)
+			exec(t, admin, "ALTER SYSTEM SET default_transaction_read_only = on")
+			exec(t, admin, "SELECT pg_reload_conf()")
+			// The server has signaled all sessions before it accepts another.
+			eventually(t, "the server is read-only", func() bool {
+				return column(t, direct(t, former.URL), "SHOW transaction_read_only")[0] == "on"
+			})
+
+			if _, err := holder.Extend(t.Context(), lease); !errors.Is(err, locker.ErrLost) {
+				t.Errorf("renewal on the former primary: got %v, want ErrLost", err)
+			}
+			wantDisconnected(t, lost)
+			moved := acquire(t, idle, request("k"))
+			wantHeld(t, open(t, next.URL+params), "k")
+			if holding, err := operator.Inspect(t.Context(), "k"); err != nil || holding.Token != moved.Token {
+				t.Errorf("Inspect = %+v, %v; want token %d from the new primary", holding, err, moved.Token)
+			}
+			for range 2 {
+				_, err := stranded.Acquire(t.Context(), request("k"))
+				if wantError(t, err, "read-only"); !errors.Is(err, locker.ErrUnavailable) || !errors.Is(err, locker.ErrRefused) {
+					t.Errorf("with no other host: got %v, want ErrUnavailable and ErrRefused", err)
+				}
+			}
+		})
+	}
 }
 
 func standbyOf(t testing.TB, primary *servertest.Server) *servertest.Server {

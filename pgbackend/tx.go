@@ -10,6 +10,7 @@ import (
 
 	"github.com/locker/locker"
 	"github.com/locker/locker/internal/backend"
+	"github.com/locker/locker/internal/backend/pgerr"
 	"github.com/locker/locker/pgbackend/internal/query"
 	"github.com/locker/locker/pgbackend/internal/wire"
 )
@@ -23,7 +24,7 @@ import (
 // The transaction must be READ COMMITTED, the server's default, to see the previous holder's
 // writes. Set idle_in_transaction_session_timeout so that a frozen client cannot keep the lock.
 func LockTx(ctx context.Context, tx pgx.Tx, key string) error {
-	return lockTx(ctx, pgxExec(tx), DefaultPrefix, key)
+	return lockTx(ctx, InTx(tx), DefaultPrefix, key)
 }
 
 // LockSQLTx is [LockTx] for database/sql.
@@ -33,7 +34,7 @@ func LockSQLTx(ctx context.Context, tx *sql.Tx, key string) error {
 
 // LockTx is the function [LockTx] with this Backend's prefix.
 func (b *Backend) LockTx(ctx context.Context, tx pgx.Tx, key string) error {
-	return lockTx(ctx, pgxExec(tx), b.opts.Prefix, key)
+	return lockTx(ctx, InTx(tx), b.opts.Prefix, key)
 }
 
 // LockSQLTx is the function [LockSQLTx] with this Backend's prefix.
@@ -41,13 +42,13 @@ func (b *Backend) LockSQLTx(ctx context.Context, tx *sql.Tx, key string) error {
 	return lockTx(ctx, sqlExec(tx), b.opts.Prefix, key)
 }
 
-func lockTx(ctx context.Context, exec execFunc, prefix, key string) error {
+func lockTx(ctx context.Context, exec locker.Tx, prefix, key string) error {
 	if err := (locker.Request{Key: key, ID: "tx", TTL: locker.MinTTL}).Validate(); err != nil {
 		return wrap("acquire", key, err)
 	}
 	rows, err := exec(ctx, query.LockTx, LockID(prefix, key))
 	switch {
-	case wire.Code(err) == wire.LockNotAvailable: // the caller's own lock_timeout
+	case pgerr.Code(err) == wire.LockNotAvailable: // the caller's own lock_timeout
 		return backend.Wrap(name, "acquire", key, fmt.Errorf("%w: %w", &locker.HeldError{Key: key}, err))
 	case err == nil && rows == 0:
 		err = errors.New("the transaction would not see the previous holder's writes: use READ COMMITTED")
@@ -55,17 +56,7 @@ func lockTx(ctx context.Context, exec execFunc, prefix, key string) error {
 	return wrap("acquire", key, err)
 }
 
-// execFunc runs a statement in the caller's transaction and returns its row count.
-type execFunc func(ctx context.Context, statement string, args ...any) (int64, error)
-
-func pgxExec(tx pgx.Tx) execFunc {
-	return func(ctx context.Context, statement string, args ...any) (int64, error) {
-		tag, err := tx.Exec(ctx, statement, args...)
-		return tag.RowsAffected(), err
-	}
-}
-
-func sqlExec(tx *sql.Tx) execFunc {
+func sqlExec(tx *sql.Tx) locker.Tx {
 	return func(ctx context.Context, statement string, args ...any) (int64, error) {
 		result, err := tx.ExecContext(ctx, statement, args...)
 		if err != nil {

@@ -24,6 +24,7 @@ func open(ctx context.Context, cfg locker.Config) (locker.Locker, error) {
 		"waiters":   urlparam.Int(&opts.Waiters, 1),
 		"max_conns": urlparam.Int(&opts.MaxConns, 3),
 		"max_locks": urlparam.Int(&opts.MaxLocks, 1),
+		"listen":    opts.Listen.parse,
 	}
 	config, err := pgurl.Config(cfg, params)
 	if err != nil {
@@ -34,8 +35,17 @@ func open(ctx context.Context, cfg locker.Config) (locker.Locker, error) {
 	if err == nil {
 		return b, nil
 	}
-	if explained := pgurl.Explain(err, cfg.URL.Query(), params); !errors.Is(explained, err) {
+	if explained := pgurl.Explain(err, cfg.URL, params); !errors.Is(explained, err) {
 		return nil, wrap("open", "", explained)
 	}
 	return nil, err
+}
+
+func (l *Listen) parse(text string) error {
+	value, ok := map[string]Listen{"auto": ListenAuto, "always": ListenAlways, "never": ListenNever}[text]
+	if !ok {
+		return errors.New("must be auto, always or never")
+	}
+	*l = value
+	return nil
 }

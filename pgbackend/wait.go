@@ -4,6 +4,7 @@ import (
 	"context"
 	"time"
 
+	"github.com/locker/locker/internal/backend/pgerr"
 	"github.com/locker/locker/pgbackend/internal/pool"
 	"github.com/locker/locker/pgbackend/internal/query"
 	"github.com/locker/locker/pgbackend/internal/session"
@@ -30,7 +31,7 @@ func (b *Backend) wait(ctx context.Context, r *request) error {
 		}
 	}
 	slot, queued, err := b.pool.ReserveWaiter(ctx, r.need())
-	if wire.Code(err) == wire.TooManyConnections { // poll on a session that is already open
+	if pgerr.Code(err) == wire.TooManyConnections { // poll on a session that is already open
 		if err := awaitFor(ctx, nil, maxWait); err != nil {
 			return err
 		}
@@ -39,8 +40,8 @@ func (b *Backend) wait(ctx context.Context, r *request) error {
 	if err != nil {
 		return err
 	}
-	wait := slot.WaitPrefix(r.key, max(minWait, maxWait/time.Duration(1+queued)))
-	if !slot.Promotable {
+	wait := slot.WaitPrefix(r.key, r.mode(), max(minWait, maxWait/time.Duration(1+queued)))
+	if !slot.Promotable || r.Shared {
 		return b.waitThenTry(ctx, r, slot, wait)
 	}
 	b.mu.Lock()
@@ -49,52 +50,64 @@ func (b *Backend) wait(ctx context.Context, r *request) error {
 	if err != nil {
 		return err
 	}
-	b.awaitRound(ctx, slot, a.reply)
+	a.reply = b.awaitRounds(ctx, r, slot, a.reply, func(prefix string) *wire.Reply { return a.transmit(prefix+wait, true) })
 	return b.receive(ctx, a)
 }
 
-// waitThenTry is a round for a pool that cannot spare another holder. The waiter's session keeps
-// only the queue lock, which holds others off while a shared session takes the key.
+// waitThenTry is a round for readers, or for a pool that cannot spare another holder. The waiter's
+// session keeps only the queue lock, which holds others off while a shared session takes the key.
 func (b *Backend) waitThenTry(ctx context.Context, r *request, slot *pool.Slot, wait string) error {
-	reply := slot.Send(wait + slot.SQL.KeepQueue(r.key))
-	b.awaitRound(ctx, slot, reply)
-	var first bool
-	err := reply.Scan(b.gate.Context(), &first)
-	abortIfForeign(slot, err)
-	if err == nil && !first {
-		slot.Free()
-		return r.held()
+	left := make(chan struct{})
+	b.mu.Lock()
+	err := ctx.Err() // checked under b.mu, so that a call that has returned sends nothing more
+	if err == nil {
+		r.leftQueue = left
 	}
-	defer b.leaveQueue(r, slot)
+	b.mu.Unlock()
+	if err != nil {
+		slot.Free()
+		return err
+	}
+	send := func(prefix string) *wire.Reply { return slot.Send(prefix + wait + slot.SQL.KeepQueue(r.key, r.mode())) }
+	rows, err := b.awaitRounds(ctx, r, slot, send(""), send).Rows(b.gate.Context())
+	first, known := flag(rows, query.RowGranted)
+	if err == nil && !known {
+		err = wire.ErrUnexpectedReply
+	}
+	abortIfForeign(slot, err)
+	defer b.gate.Go(func(ctx context.Context) { b.leaveQueue(ctx, r, slot, first || err != nil, left) })
 	if err != nil {
 		return err
 	}
-	return b.try(ctx, r, true)
+	t := turnMissed
+	if first {
+		t = turnFirst
+	} else if open, _ := flag(rows, query.RowOpen); open {
+		t = turnUnsure
+	}
+	b.endRound(r, t)
+	return b.takeTurn(ctx, r, t)
 }
 
-// leaveQueue frees the queue lock and the waiter's slot in the background.
-func (b *Backend) leaveQueue(r *request, slot *pool.Slot) {
-	left := make(chan struct{})
-	b.mu.Lock()
-	r.leftQueue = left
-	b.mu.Unlock()
-	b.gate.Go(func(ctx context.Context) {
-		if err := slot.Send(slot.SQL.Unlock(r.key.Queue)).Wait(ctx); err != nil {
+// leaveQueue frees the queue lock if the session may hold it, and then the waiter's slot.
+func (b *Backend) leaveQueue(ctx context.Context, r *request, slot *pool.Slot, mayHold bool, left chan struct{}) {
+	if mayHold {
+		if err := slot.Send(slot.SQL.LeaveQueue(r.key, r.mode())).Wait(ctx); err != nil {
 			slot.Abort(err)
 			_ = awaitFor(ctx, slot.Gone(), roundTimeout) // by then its idle timeout has ended it
 		}
-		slot.Free()
-		b.mu.Lock()
-		defer b.mu.Unlock()
-		close(left)
-		b.forget(r)
-	})
+	}
+	slot.Free()
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	close(left)
+	b.forget(r)
 }
 
 // awaitRound waits for the reply to a waiting statement, and cancels the statement if ctx ends.
 func (b *Backend) awaitRound(ctx context.Context, slot *pool.Slot, reply *wire.Reply) {
 	overdue := time.AfterFunc(roundTimeout, func() {
-		if !isClosed(reply.Done()) {
+		if !reply.Complete() {
 			slot.Abort(session.ErrNoReply)
 		}
 	})
@@ -103,10 +116,11 @@ func (b *Backend) awaitRound(ctx context.Context, slot *pool.Slot, reply *wire.R
 		return
 	}
 	// A cancellation that arrives before the statement has no effect, so it is repeated. One that
-	// arrives late can fail a later statement, and every statement is then retried.
+	// arrives late can fail a later statement. An attempt or a release is then repeated, and a call
+	// on a record returns ErrUnavailable.
 	ctx, cancel := context.WithTimeout(b.gate.Context(), roundTimeout)
 	defer cancel()
-	for !isClosed(reply.Done()) && ctx.Err() == nil {
+	for !reply.Complete() && ctx.Err() == nil {
 		pause := cancelInterval
 		if _, err := b.pool.Query(ctx, query.CancelWait(slot.ServerPID)); err != nil {
 			pause = roundTimeout // let the round run out

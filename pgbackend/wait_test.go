@@ -86,9 +86,12 @@ func TestPartitionAtGrant(t *testing.T) {
 	t.Parallel()
 	holder := open(t, shared(t))
 	held := acquire(t, holder, request("k"))
-	var sent atomic.Pointer[time.Time]
+	const ttl = 5 * time.Second
+	var began, sent atomic.Pointer[time.Time]
 	waiter := tap(t, shared(t), func(_ *tapped, p []byte) ([]byte, error) {
 		switch {
+		case isHeartbeat(p) && time.Since(*began.Load()) > ttl/10: // a slow wait ends with a renewal
+			sent.Store(new(time.Now()))
 		case sent.Load() != nil:
 			return nil, nil
 		case bytes.Contains(p, []byte("EXECUTE locker_wait")):
@@ -97,7 +100,8 @@ func TestPartitionAtGrant(t *testing.T) {
 		}
 		return p, nil
 	})
-	lease := granted(t, wait(t.Context(), waiter, withTTL(request("k"), 5*time.Second)))
+	began.Store(new(time.Now()))
+	lease := granted(t, wait(t.Context(), waiter, withTTL(request("k"), ttl)))
 	if late := lease.Start.Sub(*sent.Load()); late > 0 {
 		t.Errorf("the lease starts %v after the wait was sent", late)
 	}
@@ -180,7 +184,7 @@ func TestWithdrawBesideAnotherWaiter(t *testing.T) {
 		req := request("k")
 		answered := wait(ctx, b, req)
 		if before.ID != "" {
-			soon, over := context.WithTimeout(t.Context(), 2*time.Second)
+			soon, over := context.WithTimeout(t.Context(), timeout)
 			if err := b.Release(soon, locker.Lease{Key: "k", ID: before.ID}); err != nil {
 				t.Errorf("withdrawing a request while another waits: %v", err)
 			}
@@ -199,7 +203,7 @@ func TestWithdrawBesideAnotherWaiter(t *testing.T) {
 func TestCreateIndexConcurrently(t *testing.T) {
 	servertest.Long(t)
 	t.Parallel()
-	rawURL := shared(t)
+	rawURL := start(t).URL // on the shared server, it would also wait for other tests' statements
 	holder, same, other := open(t, rawURL), open(t, rawURL), open(t, rawURL)
 	work := direct(t, rawURL)
 	if _, err := work.Exec(t.Context(), "CREATE TABLE indexed (n int); INSERT INTO indexed SELECT generate_series(1, 1000)"); err != nil {
@@ -305,7 +309,7 @@ func TestShortTTLAfterAWait(t *testing.T) {
 		t.Errorf("granted for %v, want %v", lease.TTL, short)
 	}
 	next := acquire(t, observer, request("k"))
-	if early := time.Until(lease.Start.Add(short)); early > 0 {
+	if early := early(lease, time.Now()); early > 0 {
 		t.Errorf("another has the lock %v before its TTL is over", early)
 	}
 	release(t, observer, next)

@@ -28,26 +28,28 @@ import (
 const (
 	// maxSpread is the ratio of longest to shortest TTL up to which locks share a session freely.
 	maxSpread = 1.25
-	// crowded is the number of locks at which another session is preferred. The server scans all
-	// of a session's locks at the end of every transaction.
-	crowded = 5000
-	// refusedFor is how long crowded sessions are filled further after a connection has failed.
-	refusedFor = 10 * time.Second
+	// maxAttempts limits a session's attempts in flight, abandoned ones included. It bounds the
+	// work that a stall leaves behind, and that a renewal has to wait for.
+	maxAttempts = 128
 )
 
 // Config configures a Pool.
 type Config struct {
 	Dialer  *session.Dialer
 	Tokens  *token.Source
-	Holders int    // the maximum number of sessions that hold locks
-	Waiters int    // the maximum number of sessions that wait
-	Name    string // names the process in application_name
-	Logger  *slog.Logger
+	Holders int // the maximum number of sessions that hold locks
+	Waiters int // the maximum number of sessions that wait
+	Records int // the maximum number of sessions for Exec; with 0, it takes turns with the waiters
+	// ListenFrom is the number of locks from which a session listens for break requests without
+	// waiting for ListenDelay. With 0, it never listens.
+	ListenFrom int
+	Name       string // names the process in application_name
+	Logger     *slog.Logger
 
 	// Ended is called when a session's connection has ended.
-	Ended func(*Session)
+	Ended func(*Member)
 	// Notified is called for each notification, and must not block.
-	Notified func(s *Session, payload string)
+	Notified func(payload string)
 }
 
 // Pool is a set of sessions. It is safe for concurrent use.
@@ -56,21 +58,29 @@ type Pool struct {
 	gate     *backend.Gate
 	clock    clock.Clock
 	waiters  chan struct{} // a semaphore of size cfg.Waiters
+	records  chan struct{} // a semaphore of size cfg.Records, or else waiters
+	places   chan struct{} // a semaphore for members, held until the server has ended the session
 	warnOnce sync.Once
 
-	mu       sync.Mutex // also guards Session and Slot
-	sessions []*Session
-	control  *Session
+	mu       sync.Mutex // also guards Member and Slot
+	members  []*Member
+	control  *Member
 	queued   int       // the number of callers blocked on waiters
-	refused  time.Time // when a connection last failed
+	nextDial time.Time // connecting pauses until then after a failure
 }
 
 // New returns an empty Pool.
 func New(cfg Config) *Pool {
-	return &Pool{
+	p := &Pool{
 		cfg: cfg, gate: backend.NewGate(), clock: clock.System(),
 		waiters: make(chan struct{}, cfg.Waiters),
+		records: make(chan struct{}, cfg.Records),
+		places:  make(chan struct{}, cfg.Holders+cfg.Waiters+cfg.Records),
 	}
+	if cfg.Records == 0 {
+		p.records = p.waiters
+	}
+	return p
 }
 
 // Close ends all sessions and waits for the Pool's goroutines.
@@ -86,29 +96,17 @@ type Need struct {
 	NoExtend bool
 }
 
-// Reserve returns a slot on a shared session. It picks prefer, which may be nil, if that fits.
-func (p *Pool) Reserve(ctx context.Context, need Need, prefer *Session) (*Slot, error) {
+// Reserve returns a slot on a shared session, once that has room for another attempt. It picks
+// prefer, which may be nil, if that fits.
+func (p *Pool) Reserve(ctx context.Context, need Need, prefer *Member) (*Slot, error) {
 	p.mu.Lock()
 	slot := p.pick(need, prefer).add(need)
-	p.mu.Unlock()
-	err := slot.await(ctx)
-	if err == nil || ctx.Err() != nil {
-		return slot, err
-	}
-	p.mu.Lock()
-	p.refused = time.Now()
-	s, cost := p.closest(need)
-	if cost > maxSpread || s == slot.Session {
-		p.mu.Unlock()
-		return nil, err
-	}
-	slot = s.add(need)
 	p.mu.Unlock()
 	return slot, slot.await(ctx)
 }
 
 // pick chooses the session for a lock. It requires p.mu.
-func (p *Pool) pick(need Need, prefer *Session) *Session {
+func (p *Pool) pick(need Need, prefer *Member) *Member {
 	if prefer != nil && prefer.shared() && prefer.cost(need) <= maxSpread {
 		return prefer
 	}
@@ -131,9 +129,9 @@ func (p *Pool) pick(need Need, prefer *Session) *Session {
 }
 
 // closest returns the shared session with the lowest cost, if any. It requires p.mu.
-func (p *Pool) closest(need Need) (best *Session, cost float64) {
+func (p *Pool) closest(need Need) (best *Member, cost float64) {
 	cost = math.Inf(1)
-	for _, s := range p.sessions {
+	for _, s := range p.members {
 		if !s.shared() {
 			continue
 		}
@@ -146,7 +144,7 @@ func (p *Pool) closest(need Need) (best *Session, cost float64) {
 
 // holders counts the sessions that hold locks or may be promoted to. It requires p.mu.
 func (p *Pool) holders() (n int) {
-	for _, s := range p.sessions {
+	for _, s := range p.members {
 		if s.shared() || s.waiter != nil && s.waiter.Promotable {
 			n++
 		}
@@ -154,22 +152,44 @@ func (p *Pool) holders() (n int) {
 	return n
 }
 
-// vacant returns an idle session or opens one. Its callers limit the holders and the waiters,
+// vacant returns an idle session or opens one. Its callers limit the sessions of each role,
 // which bounds the total. It requires p.mu.
-func (p *Pool) vacant(role string) *Session {
-	for _, s := range p.sessions {
+func (p *Pool) vacant(role string) *Member {
+	for _, s := range p.members {
 		if s.slots == 0 && s.alive() {
 			return s
 		}
 	}
 	s := p.open(role)
-	p.sessions = append(p.sessions, s)
+	p.members = append(p.members, s)
 	return s
 }
 
 // ReserveWaiter returns a slot that has a session to itself, and the number of callers that are
 // still queued for one. Callers are served in order.
 func (p *Pool) ReserveWaiter(ctx context.Context, need Need) (_ *Slot, queued int, err error) {
+	if err := p.awaitTurn(ctx); err != nil {
+		return nil, 0, err
+	}
+	p.mu.Lock()
+	// Promoted waiters may take about half of the holder sessions. The rest are for other TTLs.
+	promotable := p.cfg.Holders > 1 && 2*p.holders() < p.cfg.Holders
+	slot := p.vacant("wait").add(need)
+	slot.Promotable, slot.waiter, slot.turns = promotable, slot, p.waiters
+	queued = p.queued
+	p.mu.Unlock()
+	return slot, queued, slot.await(ctx)
+}
+
+// Queued returns the number of callers of ReserveWaiter that wait for a session.
+func (p *Pool) Queued() int {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	return p.queued
+}
+
+// awaitTurn takes a place in p.waiters, which the session's stopWaiting returns.
+func (p *Pool) awaitTurn(ctx context.Context) (err error) {
 	p.mu.Lock()
 	p.queued++
 	p.mu.Unlock()
@@ -180,17 +200,35 @@ func (p *Pool) ReserveWaiter(ctx context.Context, need Need) (_ *Slot, queued in
 	}
 	p.mu.Lock()
 	p.queued--
-	if err != nil {
-		p.mu.Unlock()
-		return nil, 0, err
-	}
-	// Promoted waiters may take about half of the holder sessions. The rest are for other TTLs.
-	promotable := p.cfg.Holders > 1 && 2*p.holders() < p.cfg.Holders
-	slot := p.vacant("wait").add(need)
-	slot.Promotable, slot.waiter = promotable, slot
-	queued = p.queued
 	p.mu.Unlock()
-	return slot, queued, slot.await(ctx)
+	return err
+}
+
+// Exec runs a statement that may block. Like a waiter, it has a session to itself until the reply,
+// even if ctx ends first. The session need not be able to issue tokens.
+func (p *Pool) Exec(ctx context.Context, sql string) ([]wire.Row, error) {
+	select {
+	case p.records <- struct{}{}:
+	case <-ctx.Done():
+		return nil, ctx.Err()
+	}
+	p.mu.Lock()
+	s := p.vacant("record")
+	slot := s.newSlot(Need{}, s.dialed)
+	s.waiter, slot.turns = slot, p.records
+	p.mu.Unlock()
+	if err := slot.await(ctx); err != nil {
+		return nil, err
+	}
+	reply := slot.Send(sql)
+	freed := p.start(func(ctx context.Context) error {
+		defer slot.Free()
+		return reply.Wait(ctx)
+	})
+	if err := freed.wait(ctx); err != nil { // so that the caller's next call can reuse the session
+		return nil, err
+	}
+	return reply.Rows(ctx)
 }
 
 // Control returns the control session, and opens it if necessary.
@@ -200,7 +238,9 @@ func (p *Pool) Control(ctx context.Context) (*session.Session, error) {
 		p.control = p.open("control")
 	}
 	s := p.control
-	s.lastUsed = time.Now()
+	if s.Session == nil || !s.ReadOnly { // else it soon closes, and the next looks for the primary
+		s.lastUsed = time.Now()
+	}
 	p.mu.Unlock()
 	if err := s.dialed.wait(ctx); err != nil {
 		return nil, err

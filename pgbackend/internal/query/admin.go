@@ -1,6 +1,10 @@
 package query
 
-import "fmt"
+import (
+	"fmt"
+	"strconv"
+	"strings"
+)
 
 // lockID is the 64-bit ID of a row in pg_locks.
 const lockID = "(classid::int8 << 32 | objid::int8)"
@@ -11,28 +15,55 @@ const breakChannel = "locker_break"
 // The kinds of row that Inspect returns.
 const (
 	KindHolder = "holder"
+	KindReader = "reader"
 	KindWaiter = "waiter"
 	KindMarker = "marker"
 	KindEpoch  = "epoch"
 )
 
-// Inspect lists the advisory locks related to a key. The columns are kind, lock ID, process ID,
+// Inspect lists the advisory locks related to the keys. The columns are kind, lock ID, process ID,
 // application_name, client address, the session's start and idle time in microseconds (NULL if
 // hidden from the role), and an upper bound on all tokens.
-func Inspect(k Key, sequence Sequence) string {
-	return fmt.Sprintf(`SELECT kind, id, pid, application_name, host(client_addr),
+//
+// It gives up on a locked sequence, because the server would go on waiting after the client left.
+func Inspect(sequence Sequence, keys ...Key) string {
+	list := func(id func(Key) int64) string {
+		ids := make([]string, len(keys))
+		for i, k := range keys {
+			ids[i] = strconv.FormatInt(id(k), 10)
+		}
+		return "ANY ('{" + strings.Join(ids, ",") + "}'::int8[])"
+	}
+	locks, queues := list(func(k Key) int64 { return k.Lock }), list(func(k Key) int64 { return k.Queue })
+	return fmt.Sprintf(`SET LOCAL lock_timeout = 1000;
+		SELECT kind, id, pid, application_name, host(client_addr),
 		(extract(epoch FROM backend_start) * 1e6)::int8,
 		(extract(epoch FROM clock_timestamp() - state_change) * 1e6)::int8 * (state = 'idle')::int,
 		coalesce(pg_sequence_last_value(%[1]s) + %[2]d, pg_snapshot_xmax(pg_current_snapshot())::text::int8)
 		FROM (SELECT pid, %[3]s AS id, CASE
-			WHEN objsubid = 1 AND %[3]s = %[4]d AND granted THEN 'holder'
-			WHEN objsubid = 1 AND %[3]s = %[5]d AND mode = 'ExclusiveLock' THEN 'waiter'
-			WHEN objsubid = 2 AND classid::int8 >> 8 = %[6]d THEN 'marker'
+			WHEN objsubid = 1 AND %[3]s = %[4]s AND mode = 'ShareLock' THEN CASE WHEN granted THEN 'reader' ELSE 'waiter' END
+			WHEN objsubid = 1 AND %[3]s = %[4]s AND granted THEN 'holder'
+			WHEN objsubid = 1 AND %[3]s = %[5]s AND (mode = 'ExclusiveLock' OR NOT granted) THEN 'waiter'
+			WHEN objsubid = 2 AND classid::int8 >> 8 = %[6]s THEN 'marker'
 			WHEN objsubid = 1 AND classid = %[7]d AND mode = 'ShareLock' THEN 'epoch' END AS kind
 			FROM pg_locks WHERE locktype = 'advisory'
 			AND database = (SELECT oid FROM pg_database WHERE datname = current_database())) AS locks
 		LEFT JOIN pg_stat_activity USING (pid) WHERE kind IS NOT NULL`,
-		sequence.lookup(), step-1, lockID, k.Lock, k.Queue, uint32(k.Marker)>>8, epochClass)
+		sequence.lookup(), step-1, lockID, locks, queues, list(Key.markerClass), epochClass)
+}
+
+// markerClass returns the bits with which the IDs of k's token markers start.
+func (k Key) markerClass() int64 { return int64(uint32(k.Marker) >> 8) }
+
+// Matches reports whether a row of [Inspect], given by its kind and lock ID, is related to k.
+func (k Key) Matches(kind string, id int64) bool {
+	switch kind {
+	case KindEpoch:
+		return true
+	case KindMarker:
+		return int64(uint64(id)>>40) == k.markerClass()
+	}
+	return id == k.Lock || id == k.Queue
 }
 
 // Break asks the holder of a grant to give it up.
@@ -46,12 +77,14 @@ func ParseBreak(payload string) (lock, token int64, ok bool) {
 	return lock, token, err == nil
 }
 
-// TerminateHolder ends process pid if it holds the key.
-func TerminateHolder(k Key, pid int) string {
-	return fmt.Sprintf("SELECT pg_terminate_backend(pid) FROM pg_locks WHERE locktype = 'advisory' "+
-		"AND pid = %d AND granted AND objsubid = 1 AND %s = %d", pid, lockID, k.Lock)
+// TerminateHolder ends process pid if it still holds the grant with this token.
+func TerminateHolder(k Key, token uint64, pid int) string {
+	return terminate(int64(pid), 2, int64(k.Marker)<<32|int64(token&(markerSpan-1)))
 }
 
-// Review returns whether the role may use PL/pgSQL, and the number of standbys.
+// Review returns whether the role may use PL/pgSQL, the number of standbys, and the number and
+// names of the schemas that have a guard table.
 const Review = `SELECT (SELECT has_language_privilege(oid, 'USAGE') FROM pg_language WHERE lanname = 'plpgsql'),
-	(SELECT count(*) FROM pg_stat_replication)`
+	(SELECT count(*) FROM pg_stat_replication),
+	count(*), string_agg(relnamespace::regnamespace::text, ', ' ORDER BY oid)
+	FROM pg_class WHERE relname = 'locker_guards' AND relkind IN ('r', 'p')`

@@ -11,9 +11,10 @@ import (
 // Key is the set of advisory lock IDs for one key. They are shared with other versions of this
 // module and must not change.
 type Key struct {
-	// Lock is held by the key's holder.
+	// Lock is held by the key's holder, or shared by its readers.
 	Lock int64
 	// Queue is held by the first waiter. Other waiters queue for it, and new requests yield to it.
+	// Readers share it while they wait for Lock.
 	Queue int64
 	// Reserved is held, together with Queue, by a waiter of an earlier version that has its token
 	// already. Granting the key to anyone else meanwhile would put tokens out of order.
@@ -38,6 +39,9 @@ func KeyOf(prefix, key string) Key {
 // half of a token. It supplies the bits that the token marker has no room for.
 const epochClass = 0x6c6f636b // "lock"
 
+// markerSpan is the number of tokens that a token marker can tell apart.
+const markerSpan = 1 << 40
+
 // markers returns the lock function arguments for the two markers of a token.
 func markers(keyMarker, token string) (tokenMarker, epochMarker string) {
 	return fmt.Sprintf("%s | (%[2]s >> 32 & 255)::int4, ((%[2]s << 32) >> 32)::int4", keyMarker, token),
@@ -47,16 +51,15 @@ func markers(keyMarker, token string) (tokenMarker, epochMarker string) {
 // Token rebuilds a token from its marker and the epoch markers of the same session. Earlier
 // versions take no epoch marker. For them it returns the highest match that is at most newest.
 func Token(marker int64, epochs []int64, newest int64) uint64 {
-	const span = 1 << 40
-	low := marker & (span - 1)
+	low := marker & (markerSpan - 1)
 	for _, epoch := range epochs {
 		if epoch&0xff == low>>32 {
 			return uint64(epoch<<32 | low)
 		}
 	}
-	token := newest&^(span-1) | low
-	if token > newest && token >= span {
-		token -= span
+	token := newest&^(markerSpan-1) | low
+	if token > newest && token >= markerSpan {
+		token -= markerSpan
 	}
 	return uint64(token)
 }

@@ -1,56 +1,77 @@
 package query
 
-import (
-	"fmt"
-	"time"
+import "fmt"
+
+// Mode is the mode of an advisory lock, as a suffix of the server's function names.
+type Mode string
+
+// The modes.
+const (
+	Exclusive Mode = ""
+	Shared    Mode = "_shared"
 )
 
-// prepareLocks defines the statements that take and release locks. They use CASE wherever order
-// matters, because SQL leaves the order of AND and of a select list open.
-func (s Session) prepareLocks(sequence Sequence) []string {
+// prepareLocks defines the statements that take and release locks. Each has at most one CASE, whose
+// branches are its steps: SQL leaves the order of AND and of a select list open.
+func (s Statements) prepareLocks(sequence Sequence, m Mode) []string {
 	marker, epoch := markers("$2", "$3")
+	suffix := string(m)
 	return []string{
-		s.prepare("acquire", acquire(sequence.nextToken("$7"))),
-		s.prepare("acquire_xid", acquire(sequence.nextTransactionID())),
-		s.prepare("release", `(int8, int4, int8) AS SELECT CASE
+		s.prepare("acquire"+suffix, issue(m, sequence.nextToken("$3"))),
+		s.prepare("acquire_xid"+suffix, issue(m, sequence.nextTransactionID())),
+		s.prepare("keep"+suffix, keep(m)),
+		s.prepare("release"+suffix, `(int8, int4, int8) AS SELECT CASE
 			WHEN NOT pg_advisory_unlock_shared(`+marker+`) THEN false
-			WHEN pg_advisory_unlock_shared(`+epoch+`) IS NOT NULL THEN pg_advisory_unlock($1) END`),
-		s.prepare("unlock", "(int8) AS SELECT pg_advisory_unlock($1)"),
-		s.prepare("wait", `(text, text, text) AS SELECT set_config('locker.queue', $1, true),
-			set_config('locker.lock', $2, true), set_config('lock_timeout', $3, true)`),
-		s.prepare("keep_queue", `(int8, int8) AS SELECT CASE
-			WHEN pg_try_advisory_xact_lock($1) THEN pg_try_advisory_lock($2) END`),
+			WHEN pg_advisory_unlock_shared(`+epoch+`) IS NOT NULL THEN pg_advisory_unlock`+suffix+`($1) END`),
 	}
 }
 
-// acquire takes the key for the transaction, issues a token, and only then takes the key for the
-// session. A failure to issue the token therefore leaves nothing behind. OFFSET 0 stops the
-// planner from evaluating the token more than once.
-func acquire(token string) string {
-	marker, epoch := markers("$5", "token")
-	return `(text, text, int8, int8, int4, int8, oid) AS
-		SELECT token, CASE
-			WHEN token IS NULL OR token <= $6 THEN false
-			WHEN ` + setTimeout + ` IS NULL THEN false
-			WHEN NOT pg_try_advisory_lock_shared(` + epoch + `) THEN false
-			WHEN pg_try_advisory_lock_shared(` + marker + `) THEN pg_try_advisory_lock($3) END
-		FROM (SELECT CASE
-			WHEN NOT pg_try_advisory_xact_lock_shared($4) THEN NULL
-			WHEN pg_try_advisory_xact_lock($3) THEN ` + token + ` END AS token OFFSET 0) AS issued`
+// issue takes key $1 for the transaction, unless someone holds or wants lock $2, and issues a token
+// with the given CASE branches. It leaves nothing behind if the transaction ends here.
+func issue(m Mode, branches string) string {
+	return fmt.Sprintf(`(int8, int8, oid) AS SELECT '%s', set_config('locker.token', CASE
+		WHEN NOT pg_try_advisory_xact_lock_shared($2) THEN %d
+		WHEN NOT pg_try_advisory_xact_lock%s($1) THEN %[2]d
+		%[4]s END::text, true)`, RowToken, Busy, m, branches)
 }
 
-// Attempt is the arguments of [Session.Acquire].
+// keep takes the markers and then key $3 for the session, if the transaction's token is above $5.
+func keep(m Mode) string {
+	marker, epoch := markers("$4", "token")
+	return `(text, text, int8, int4, int8) AS SELECT '` + RowGranted + `', CASE
+		WHEN token <= $5 THEN false
+		WHEN ` + setTimeout + ` IS NULL THEN false
+		WHEN NOT pg_try_advisory_lock_shared(` + epoch + `) THEN false
+		WHEN NOT pg_try_advisory_lock_shared(` + marker + `) THEN false
+		ELSE pg_try_advisory_lock` + string(m) + `($3) END
+		FROM (SELECT current_setting('locker.token')::int8 AS token) AS issued`
+}
+
+// The rows of [Statements.Acquire] are a name and a value.
+const (
+	RowToken   = "token"   // Busy, 0 if Attempt.Sequence no longer issues the tokens, or the token
+	RowGranted = "granted" // whether the session now holds the key
+)
+
+// Busy takes the place of the token if the key has a holder or a waiter.
+const Busy = -1
+
+// Attempt is the arguments of [Statements.Acquire].
 type Attempt struct {
 	Key      Key
+	Mode     Mode
 	Queued   bool    // the request has waited its turn and need not yield to other waiters
 	Timeout  Timeout // applied to the session if the key is granted
 	Sequence int64   // the OID of the token sequence, or 0 for transaction IDs
 	Above    int64   // the key is granted only with a token above this one
 }
 
-// Acquire tries to take a key. It returns the token and whether the key was granted. The token is
-// NULL if the key is busy, and 0 if a.Sequence is no longer the source of tokens.
-func (s Session) Acquire(a Attempt) string {
+// Acquire tries to take a key.
+//
+// Session locks survive a rollback, and a statement that is canceled can lose its row after it has
+// taken effect. So one statement returns the token, and a second takes the session locks. After
+// any error, either the caller knows the token to release or the session holds nothing.
+func (s Statements) Acquire(a Attempt) string {
 	name, yieldTo := "acquire", a.Key.Queue
 	if a.Sequence == 0 {
 		name = "acquire_xid"
@@ -58,37 +79,14 @@ func (s Session) Acquire(a Attempt) string {
 	if a.Queued {
 		yieldTo = a.Key.Reserved
 	}
-	return fmt.Sprintf("EXECUTE locker_%s_%x(%s, %d, %d, %d, %d, %d)",
-		name, s, a.Timeout.args(), a.Key.Lock, yieldTo, a.Key.Marker, a.Above, a.Sequence)
+	return fmt.Sprintf("EXECUTE locker_%s%s_%x(%d, %d, %d); EXECUTE locker_keep%[2]s_%[3]x(%[7]s, %[4]d, %[8]d, %d)",
+		name, a.Mode, s, a.Key.Lock, yieldTo, a.Sequence, a.Timeout.args(), a.Key.Marker, a.Above)
 }
 
 // Release frees the grant with this token and returns whether the session held it. It checks the
 // token marker first, so repeating it cannot free a later grant.
-func (s Session) Release(k Key, token int64) string {
-	return fmt.Sprintf("EXECUTE locker_release_%x(%d, %d, %d)", s, k.Lock, k.Marker, token)
-}
-
-// Unlock frees one advisory lock and returns whether the session held it.
-func (s Session) Unlock(id int64) string {
-	return fmt.Sprintf("EXECUTE locker_unlock_%x(%d)", s, id)
-}
-
-// Wait is a prefix for Acquire or KeepQueue. It waits up to limit for the queue lock and as long
-// again for the key, and keeps both until the end of the transaction.
-//
-// The block catches timeouts to keep them out of the server's log. Its text is constant because
-// pg_stat_statements does not normalize DO.
-func (s Session) Wait(k Key, limit time.Duration, t Timeout) string {
-	return fmt.Sprintf(`%s; EXECUTE locker_wait_%x('%d', '%d', '%d'); DO $$BEGIN
-		PERFORM pg_advisory_xact_lock(current_setting('locker.queue')::int8);
-		PERFORM pg_advisory_xact_lock(current_setting('locker.lock')::int8);
-		EXCEPTION WHEN lock_not_available OR query_canceled THEN NULL; END$$; `,
-		s.SetTimeout(t), s, k.Queue, k.Lock, limit.Milliseconds())
-}
-
-// KeepQueue takes the queue lock for the session if the key is free, and returns whether it did.
-func (s Session) KeepQueue(k Key) string {
-	return fmt.Sprintf("EXECUTE locker_keep_queue_%x(%d, %d)", s, k.Lock, k.Queue)
+func (s Statements) Release(k Key, m Mode, token int64) string {
+	return fmt.Sprintf("EXECUTE locker_release%s_%x(%d, %d, %d)", m, s, k.Lock, k.Marker, token)
 }
 
 // LockTx takes lock $1 for the caller's transaction. It returns no row, and takes no lock, if the

@@ -33,14 +33,15 @@ func identifier(s string) string { return `"` + strings.ReplaceAll(s, `"`, `""`)
 
 func (q Sequence) lookup() string { return "to_regclass(" + literal(string(q)) + ")" }
 
-// Describe returns the sequence's OID or NULL, whether the role may use it, whether its
-// definition is right, whether transactions are read-only, and the quoted role.
+// Describe returns the sequence's OID or NULL, whether the role may use it, whether it may only
+// read it, whether its definition is right, whether transactions are read-only, and the quoted role.
 //
 // The OID comes from pg_class, so all columns agree about a sequence that is being created.
 func (q Sequence) Describe() string {
 	return fmt.Sprintf(`SELECT c.oid,
 		has_sequence_privilege(c.oid, 'USAGE') AND has_sequence_privilege(c.oid, 'SELECT')
 			AND has_sequence_privilege(c.oid, 'UPDATE'),
+		has_sequence_privilege(c.oid, 'SELECT') AND NOT has_sequence_privilege(c.oid, 'USAGE, UPDATE'),
 		s.seqcache = 1 AND s.seqincrement = %d AND s.seqmax >= %d,
 		current_setting('transaction_read_only')::bool, quote_ident(current_user)
 		FROM %s AS r LEFT JOIN pg_class c ON c.oid = r LEFT JOIN pg_sequence s ON s.seqrelid = c.oid`,
@@ -68,22 +69,23 @@ func (q Sequence) currentOID() string {
 	return "(SELECT seqrelid FROM pg_sequence WHERE seqrelid = " + q.lookup() + ")"
 }
 
-// nextToken issues a token from the sequence, or 0 if the name no longer has this OID.
+// nextToken returns CASE branches that issue a token from the sequence, or 0 if the name no longer
+// has this OID.
 //
 // The transaction does not wait for the disk, because Jump covers what a crash loses. Nor does it
 // wait for a migration that has locked the sequence, because heartbeats are queued behind it.
 func (q Sequence) nextToken(oid string) string {
-	return fmt.Sprintf(`CASE WHEN %s IS DISTINCT FROM %s THEN 0
+	return fmt.Sprintf(`WHEN %s IS DISTINCT FROM %s THEN 0
 		WHEN set_config('synchronous_commit', 'off', true) || set_config('lock_timeout', '2', true) IS NOT NULL
-		THEN nextval(%[2]s::regclass) END`, q.currentOID(), oid)
+		THEN nextval(%[2]s::regclass)`, q.currentOID(), oid)
 }
 
-// nextTransactionID issues the transaction's ID as a token, or 0 if the sequence exists. The
+// nextTransactionID is like nextToken for the transaction's ID, with 0 if the sequence exists. The
 // message forces a flush at commit. Without it a crash could reuse the ID.
 func (q Sequence) nextTransactionID() string {
-	return fmt.Sprintf(`CASE WHEN %s IS NOT NULL THEN 0
+	return fmt.Sprintf(`WHEN %s IS NOT NULL THEN 0
 		WHEN set_config('synchronous_commit', 'on', true) || pg_logical_emit_message(true, 'locker', '')::text IS NOT NULL
-		THEN pg_current_xact_id()::text::int8 END`, q.currentOID())
+		THEN pg_current_xact_id()::text::int8`, q.currentOID())
 }
 
 // sequenceLock derives an advisory lock ID from a purpose and the sequence's OID.
@@ -92,7 +94,7 @@ func sequenceLock(purpose string, oid int64) string {
 }
 
 // maintain starts a transaction that moves the sequence.
-func (s Session) maintain(synchronousCommit string) string {
+func (s Statements) maintain(synchronousCommit string) string {
 	return s.Ping() + "; SET LOCAL lock_timeout = 1000; SET LOCAL synchronous_commit = " + synchronousCommit + "; "
 }
 
@@ -104,7 +106,7 @@ func (s Session) maintain(synchronousCommit string) string {
 //
 // A sequence behind the clock jumps to the clock and by at least 1,000 tokens, sleeping up to
 // 16 ms so as not to overtake it. A sequence ahead of the clock jumps by 100,000 tokens.
-func (s Session) Jump(oid int64) string {
+func (s Statements) Jump(oid int64) string {
 	return s.maintain("on") + fmt.Sprintf(`SELECT CASE
 		WHEN nextval(%[1]d) IS NULL THEN NULL
 		WHEN NOT pg_try_advisory_xact_lock(%[2]s) THEN NULL
@@ -121,7 +123,7 @@ func (s Session) Jump(oid int64) string {
 // up at a time. It uses setval only if the sequence is known to be wrong or is a second behind,
 // which leaves room for 62,500 tokens between the read and the write. It narrows a smaller gap
 // with up to 1,000 calls of nextval.
-func (s Session) CatchUp(oid, above int64) string {
+func (s Statements) CatchUp(oid, above int64) string {
 	behind := fmt.Sprintf("nextval(%d) <= greatest(%s - 1000000, %d)", oid, now, above)
 	return s.maintain("off") + fmt.Sprintf(`SELECT CASE
 		WHEN NOT %[6]s THEN NULL

@@ -2,6 +2,7 @@ package query
 
 import (
 	"fmt"
+	"slices"
 	"strings"
 	"time"
 )
@@ -9,11 +10,14 @@ import (
 // noTimeouts lifts the role's timeouts for one transaction, on a session that is not ours yet.
 const noTimeouts = "SET LOCAL statement_timeout = 0; SET LOCAL lock_timeout = 0; "
 
-// Describe returns the process ID, the server version, whether the server is a standby, and the
-// size of its lock table.
+// Describe returns the process ID, the server version, whether the server is a standby, whether it
+// is read-only for more than this role or client, and the guaranteed size of its lock table.
 const Describe = noTimeouts + `SELECT pg_backend_pid(), current_setting('server_version_num'), pg_is_in_recovery(),
-	current_setting('max_locks_per_transaction')::int8 *
-	(current_setting('max_connections')::int8 + current_setting('max_prepared_transactions')::int8)`
+	CASE WHEN current_setting('default_transaction_read_only')::bool THEN (SELECT source NOT IN
+		('user', 'database user', 'client') FROM pg_settings WHERE name = 'default_transaction_read_only') END,
+	current_setting('max_locks_per_transaction')::int8 * (SELECT sum(current_setting(name)::int4)
+		FROM unnest(ARRAY['max_connections', 'autovacuum_max_workers', 'max_worker_processes',
+		'max_wal_senders', 'max_prepared_transactions']) AS name)`
 
 // The statements of the pooler probe. Each returns the process ID.
 const (
@@ -29,10 +33,10 @@ func ProbeNotify(payload string) string {
 	return "SELECT pg_notify('locker_probe', " + literal(payload) + ")"
 }
 
-// Session is the random ID of a server session that this process has claimed. The ID is part of
-// the name of each prepared statement, and every message that changes session state starts with
-// such a statement. A message that a pooler routes to another session fails without any effect.
-type Session int64
+// Statements builds the statements for one claimed session. Its value is the session's random ID,
+// which is part of the name of each prepared statement. Every message that changes session state
+// starts with such a statement, so one that a pooler routes to another session has no effect.
+type Statements int64
 
 // Timeout is a session's idle timeout and the application_name that shows it.
 type Timeout struct {
@@ -54,13 +58,13 @@ const setTimeout = `set_config('idle_session_timeout', $1, false) || set_config(
 //
 // It fails with a division by zero, having changed nothing, if it runs in another process or if a
 // previous owner still holds a lock there. Plain SQL has no better way to raise an error.
-func (s Session) Claim(pid, version int64, sequence Sequence, t Timeout) string {
+func (s Statements) Claim(pid, version int64, sequence Sequence, t Timeout) string {
 	statements := []string{
 		noTimeouts + fmt.Sprintf(`SELECT 1 / CASE
 			WHEN pg_backend_pid() <> %d THEN 0
 			WHEN current_setting('locker.claimed', true) IS DISTINCT FROM 'on' THEN 1
 			WHEN EXISTS (SELECT FROM pg_locks WHERE pid = pg_backend_pid()
-				AND locktype = 'advisory' AND mode = 'ExclusiveLock') THEN 0
+				AND locktype = 'advisory' AND (mode = 'ExclusiveLock' OR objsubid = 2)) THEN 0
 			ELSE 1 END`, pid),
 		"DEALLOCATE ALL",
 		"SELECT pg_advisory_unlock_all()",
@@ -70,44 +74,59 @@ func (s Session) Claim(pid, version int64, sequence Sequence, t Timeout) string 
 		"SET lock_timeout = 0",
 		"SET default_transaction_isolation = 'read committed'",
 		"SET plan_cache_mode = force_generic_plan",
-		"LISTEN " + breakChannel,
 		s.prepare("ping", "AS SELECT true"),
 		s.prepare("timeout", "(text, text) AS SELECT "+setTimeout),
 	}
 	if version >= 170000 {
 		statements = append(statements, "SET transaction_timeout = 0")
 	}
-	statements = append(statements, s.prepareLocks(sequence)...)
+	statements = slices.Concat(statements,
+		s.prepareLocks(sequence, Exclusive), s.prepareLocks(sequence, Shared), s.prepareWaits())
 	return strings.Join(append(statements, s.SetTimeout(t),
 		"SELECT (extract(epoch FROM current_setting('idle_session_timeout')::interval) * 1000)::int8",
 	), "; ")
 }
 
-func (s Session) prepare(name, definition string) string {
+func (s Statements) prepare(name, definition string) string {
 	return fmt.Sprintf("PREPARE locker_%s_%x %s", name, s, definition)
 }
 
 // Ping returns true. Like any statement, it restarts the idle timeout.
-func (s Session) Ping() string { return fmt.Sprintf("EXECUTE locker_ping_%x", s) }
+func (s Statements) Ping() string { return fmt.Sprintf("EXECUTE locker_ping_%x", s) }
 
 // SetTimeout changes the idle timeout.
-func (s Session) SetTimeout(t Timeout) string {
+func (s Statements) SetTimeout(t Timeout) string {
 	return fmt.Sprintf("EXECUTE locker_timeout_%x(%s)", s, t.args())
 }
 
+// Listen turns the delivery of break requests on or off.
+func (s Statements) Listen(on bool) string {
+	if on {
+		return s.Ping() + "; LISTEN " + breakChannel
+	}
+	return s.Ping() + "; UNLISTEN " + breakChannel
+}
+
 // Reset undoes Claim, for poolers that reuse a session without cleaning it.
-func (s Session) Reset() string {
+func (s Statements) Reset() string {
 	return s.Ping() + "; SELECT pg_advisory_unlock_all(); UNLISTEN *; RESET ALL; DEALLOCATE ALL"
 }
 
 // Find returns a row as long as s has its locks. It runs on another session.
-func (s Session) Find() string {
+func (s Statements) Find() string {
 	return fmt.Sprintf("SELECT pid FROM pg_locks WHERE locktype = 'advisory' AND objsubid = 1 AND %s = %d", lockID, s)
 }
 
-// Terminate is like Find, but also ends the session.
-func (s Session) Terminate() string {
-	return "SELECT pg_terminate_backend(pid) FROM (" + s.Find() + ") AS found"
+// Terminate is like Find, but also ends the session, whose process is pid.
+func (s Statements) Terminate(pid int64) string { return terminate(pid, 1, int64(s)) }
+
+// terminate ends process pid if it holds an advisory lock, and then returns a row.
+//
+// The argument must be a literal. Only then does Pgpool-II know that the process was terminated on
+// purpose. Otherwise it concludes that the server is shutting down, and fails over.
+func terminate(pid int64, objsubid int, id int64) string {
+	return fmt.Sprintf("SELECT pg_terminate_backend(%d) FROM pg_locks WHERE locktype = 'advisory' "+
+		"AND pid = %[1]d AND objsubid = %d AND %s = %d", pid, objsubid, lockID, id)
 }
 
 // CancelWait interrupts process pid if it is a waiter.

@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"time"
 
+	"github.com/locker/locker/internal/backend/pgerr"
 	"github.com/locker/locker/pgbackend/internal/query"
 	"github.com/locker/locker/pgbackend/internal/wire"
 )
@@ -51,7 +52,7 @@ func (d *Dialer) probe(ctx context.Context, s *Session, label string, notificati
 func comparePIDs(ctx context.Context, s *Session, other *wire.Conn) error {
 	var theirs, during, after int64
 	err := scan(ctx, other, query.ProbeBegin, &theirs)
-	if wire.Code(err) == wire.ProtocolViolation { // statement mode refuses transactions
+	if pgerr.Code(err) == wire.ProtocolViolation { // statement mode refuses transactions
 		return ErrMoved
 	}
 	if err == nil && theirs != s.ServerPID {

@@ -12,6 +12,7 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
+	"github.com/locker/locker/internal/backend/pgerr"
 	"github.com/locker/locker/pgbackend/internal/query"
 	"github.com/locker/locker/pgbackend/internal/wire"
 )
@@ -25,8 +26,9 @@ var errInUse = errors.New("the pooler supplied a session that another client use
 // Session is a connection and the server session that it has claimed.
 type Session struct {
 	*wire.Conn
-	SQL       query.Session
+	SQL       query.Statements
 	ServerPID int64
+	ReadOnly  bool  // the server was read-only when the session began
 	LockTable int64 // the number of entries in the server's lock table
 }
 
@@ -54,7 +56,7 @@ type Dialer struct {
 // Dial opens and claims a session. It calls notify, which must not block, for each notification.
 func (d *Dialer) Dial(ctx context.Context, t query.Timeout, notify func(string)) (_ *Session, err error) {
 	for range 3 {
-		s := &Session{SQL: query.Session(rand.Int64())}
+		s := &Session{SQL: query.Statements(rand.Int64())}
 		probes := make(chan string, 64)
 		s.Conn, err = d.connect(ctx, t.Label, func(payload string) {
 			select {
@@ -76,7 +78,7 @@ func (d *Dialer) Dial(ctx context.Context, t query.Timeout, notify func(string))
 		s.Conn.Close()
 		// PgBouncer can deliver a stray first reply, and the role's statement_timeout can cancel
 		// the statement that lifts it.
-		if !errors.Is(err, wire.ErrUnexpectedReply) && wire.Code(err) != wire.QueryCanceled {
+		if !errors.Is(err, wire.ErrUnexpectedReply) && pgerr.Code(err) != wire.QueryCanceled {
 			break
 		}
 	}
@@ -108,7 +110,7 @@ func (d *Dialer) connect(ctx context.Context, label string, notify func(string))
 func (d *Dialer) claim(ctx context.Context, s *Session, t query.Timeout, probes <-chan string) error {
 	var version, idle int64
 	var standby bool
-	err := scan(ctx, s.Conn, query.Describe, &s.ServerPID, &version, &standby, &s.LockTable)
+	err := scan(ctx, s.Conn, query.Describe, &s.ServerPID, &version, &standby, &s.ReadOnly, &s.LockTable)
 	switch {
 	case err != nil:
 		return err
@@ -122,9 +124,12 @@ func (d *Dialer) claim(ctx context.Context, s *Session, t query.Timeout, probes 
 		}
 		d.probed.Store(true)
 	}
+	if !s.Pooled() {
+		s.Pipeline()
+	}
 	err = scan(ctx, s.Conn, s.SQL.Claim(s.ServerPID, version, d.Sequence, t), &idle)
 	switch {
-	case wire.Code(err) == wire.DivisionByZero:
+	case pgerr.Code(err) == wire.DivisionByZero:
 		return errInUse
 	case err == nil && idle != t.Idle.Milliseconds():
 		return errors.New("the server or a proxy ignores idle_session_timeout, so locks could not expire")

@@ -11,10 +11,24 @@ import (
 	"fmt"
 	"sync/atomic"
 
+	"github.com/locker/locker/internal/backend/pgerr"
 	"github.com/locker/locker/pgbackend/internal/query"
 	"github.com/locker/locker/pgbackend/internal/session"
 	"github.com/locker/locker/pgbackend/internal/wire"
 )
+
+// ErrReadOnly means that the role can inspect locks but not take them. It matches
+// [errors.ErrUnsupported].
+var ErrReadOnly error = readOnlyError{}
+
+type readOnlyError struct{}
+
+func (readOnlyError) Error() string { return "no token can be issued" }
+func (readOnlyError) Unwrap() error { return errors.ErrUnsupported }
+
+// The setting is not overridden, because it is also used to fence an old primary.
+var errReadOnlyTransaction = fmt.Errorf("transactions are read-only, so %w: "+
+	"connect to the primary, or turn off default_transaction_read_only for this role", ErrReadOnly)
 
 // Source is one backend's source of tokens. It is safe for concurrent use.
 type Source struct {
@@ -27,6 +41,7 @@ type Source struct {
 }
 
 // Find returns the OID of the sequence, creating it if allowed, or 0 for transaction IDs.
+// The OID is also valid with [ErrReadOnly].
 func (t *Source) Find(ctx context.Context, s *session.Session) (int64, error) {
 	existed := t.found.Load()
 	oid, err := t.Lookup(ctx, s)
@@ -37,7 +52,7 @@ func (t *Source) Find(ctx context.Context, s *session.Session) (int64, error) {
 	}
 	switch {
 	case err != nil:
-		return 0, err
+		return oid, err
 	case oid != 0:
 		t.found.Store(true)
 	case existed:
@@ -48,21 +63,22 @@ func (t *Source) Find(ctx context.Context, s *session.Session) (int64, error) {
 
 // Lookup returns the OID of the sequence, or 0 if it is missing. It fails if it is unusable.
 func (t *Source) Lookup(ctx context.Context, s *session.Session) (oid int64, err error) {
-	var allowed, valid, readOnly bool
+	var allowed, reader, valid, readOnly bool
 	var role string
-	err = s.Send(t.Sequence.Describe()).Scan(ctx, &oid, &allowed, &valid, &readOnly, &role)
+	err = s.Send(t.Sequence.Describe()).Scan(ctx, &oid, &allowed, &reader, &valid, &readOnly, &role)
 	switch {
 	case err != nil || oid == 0:
 		return 0, err
+	case reader:
+		return oid, fmt.Errorf("the role can only read the token sequence, so %w: run %s",
+			ErrReadOnly, t.Sequence.Grant(role))
 	case !allowed:
 		return 0, fmt.Errorf("permission denied for the token sequence: run %s", t.Sequence.Grant(role))
 	case !valid:
 		return 0, fmt.Errorf("the token sequence has the wrong increment, cache or maximum: "+
 			"stop its users and run %s", t.Sequence.Repair())
 	case readOnly:
-		// Not overridden, because this setting is also used to fence an old primary.
-		return 0, errors.New("transactions are read-only, so no token can be issued: " +
-			"connect to the primary, or turn off default_transaction_read_only for this role")
+		return oid, errReadOnlyTransaction
 	}
 	return oid, nil
 }
@@ -71,10 +87,12 @@ func (t *Source) Lookup(ctx context.Context, s *session.Session) (oid int64, err
 // of the database must use it, including the ones that are running on transaction IDs.
 func (t *Source) create(ctx context.Context, s *session.Session) error {
 	err := s.Send(t.Sequence.Create() + "; " + t.Sequence.Grant("PUBLIC")).Wait(ctx)
-	switch wire.Code(err) {
+	switch pgerr.Code(err) {
 	case wire.InsufficientPrivilege:
 		t.denied.Store(true)
 		return nil
+	case wire.ReadOnlyTransaction:
+		return errReadOnlyTransaction
 	case wire.UniqueViolation, wire.DuplicateTable: // another client was first
 		return nil
 	}

@@ -5,6 +5,10 @@
 // is partitioned between Parse and Sync would keep its session forever. pgconn pipelines only the
 // extended protocol and closes the connection when a context ends. This package therefore lets
 // pgconn connect and then takes over with Hijack.
+//
+// A connection has one statement in flight until [Conn.Pipeline] is called. PgBouncer before 1.21
+// takes the first reply for the last, so a client that exits with several statements in flight
+// leaves their replies to the next client of that server connection.
 package wire
 
 import (
@@ -14,16 +18,22 @@ import (
 	"fmt"
 	"io"
 	"net"
+	"slices"
 	"strings"
 	"sync"
 	"time"
 
 	"github.com/jackc/pgx/v5/pgconn"
 	"github.com/jackc/pgx/v5/pgproto3"
+
+	"github.com/locker/locker/internal/backend/pgerr"
 )
 
 // ErrEnded is matched by the error of a statement whose connection ended before the reply.
 var ErrEnded = errors.New("session ended")
+
+// ErrReadOnly reports a server that accepts no writes, which is how a former primary is fenced.
+var ErrReadOnly = errors.New("the server is read-only (default_transaction_read_only is on)")
 
 const (
 	maxMessage = 16 << 20              // another protocol's reply can look like a gigabyte
@@ -42,11 +52,15 @@ type Conn struct {
 	done     chan struct{}
 	loops    sync.WaitGroup
 
-	mu      sync.Mutex
-	out     []byte
-	pending []*Reply
-	closing bool
-	err     error
+	mu         sync.Mutex
+	out        []byte
+	pending    []*Reply // in the order in which the server runs them
+	written    int      // how many of pending have been added to out
+	pipelined  bool
+	progress   time.Time // the latest reply, or the send that ended an idle period
+	closing    bool      // Close was called
+	terminated bool      // out has received the last message
+	err        error
 }
 
 // Connect opens a connection. It calls notify, which must not block, for each notification.
@@ -78,36 +92,65 @@ func start(from *pgconn.HijackedConn, notify func(string)) *Conn {
 	return c
 }
 
+// Pipeline allows any number of statements in flight. The connection must not lead to a pooler.
+func (c *Conn) Pipeline() {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.pipelined = true
+}
+
 // Send queues sql and never blocks. The server runs statements in the order of the calls.
 // Several statements in one string run as one transaction.
 func (c *Conn) Send(sql string) *Reply {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	r := &Reply{done: make(chan struct{}), err: c.err}
-	if r.err == nil {
-		r.err = c.queue(&pgproto3.Query{String: sql})
-	}
+	return c.insert(len(c.pending), sql)
+}
+
+// SendFirst is like Send, but overtakes the statements that are not in flight yet.
+func (c *Conn) SendFirst(sql string) *Reply {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return c.insert(c.written, sql)
+}
+
+// insert requires c.mu.
+func (c *Conn) insert(at int, sql string) *Reply {
+	r := &Reply{sql: sql, done: make(chan struct{}), err: c.err}
 	if r.err != nil {
 		close(r.done)
 		return r
 	}
-	r.Sent = time.Now()
-	c.pending = append(c.pending, r)
+	if len(c.pending) == 0 {
+		c.progress = time.Now()
+	}
+	c.pending = slices.Insert(c.pending, at, r)
+	c.flush()
 	return r
 }
 
-// queue requires c.mu.
-func (c *Conn) queue(message pgproto3.FrontendMessage) error {
-	out, err := message.Encode(c.out)
-	if err != nil {
-		return err
+// flush passes to the writer the statements that may be in flight. It requires c.mu.
+func (c *Conn) flush() {
+	for c.written < len(c.pending) && (c.pipelined || c.written == 0) {
+		r := c.pending[c.written]
+		c.queue(&pgproto3.Query{String: r.sql})
+		r.sql = ""
+		r.sent.Store(true)
+		c.written++
 	}
-	c.out = out
+	if c.closing && c.written == len(c.pending) {
+		c.queue(&pgproto3.Terminate{})
+		c.terminated = true
+	}
+}
+
+// queue requires c.mu.
+func (c *Conn) queue(message pgproto3.FrontendMessage) {
+	c.out, _ = message.Encode(c.out) // fails only for a message of a gigabyte
 	select {
 	case c.wake <- struct{}{}:
 	default:
 	}
-	return nil
 }
 
 func (c *Conn) write() {
@@ -120,7 +163,7 @@ func (c *Conn) write() {
 		}
 		c.mu.Lock()
 		batch, c.out = c.out, batch[:0]
-		closing := c.closing
+		last := c.terminated
 		c.mu.Unlock()
 		if len(batch) == 0 {
 			continue
@@ -129,7 +172,7 @@ func (c *Conn) write() {
 			c.abortSoon(err) // the reader may still find the server's reason
 			return
 		}
-		if closing {
+		if last {
 			return
 		}
 	}
@@ -146,6 +189,11 @@ func (c *Conn) read() error {
 		switch m := message.(type) {
 		case *pgproto3.NotificationResponse:
 			c.notify(m.Payload)
+		case *pgproto3.ParameterStatus:
+			// The server reports a change before it completes the first reply that it affects.
+			if m.Name == "default_transaction_read_only" && m.Value == "on" {
+				return ErrReadOnly
+			}
 		case *pgproto3.ErrorResponse:
 			// Poolers send only the localized severity.
 			if s := cmp.Or(m.SeverityUnlocalized, m.Severity); s == "FATAL" || s == "PANIC" {
@@ -166,7 +214,7 @@ func (c *Conn) read() error {
 func (c *Conn) deliver(message pgproto3.BackendMessage) error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if len(c.pending) == 0 {
+	if c.written == 0 {
 		return ErrUnexpectedReply
 	}
 	r := c.pending[0]
@@ -181,8 +229,9 @@ func (c *Conn) deliver(message pgproto3.BackendMessage) error {
 		r.err = pgconn.ErrorResponseToPgError(m)
 	case *pgproto3.ReadyForQuery:
 		c.pending[0] = nil
-		c.pending = c.pending[1:]
+		c.pending, c.written, c.progress = c.pending[1:], c.written-1, time.Now()
 		close(r.done)
+		c.flush()
 	}
 	return nil
 }
@@ -196,7 +245,7 @@ func (c *Conn) finish(cause error) {
 		r.err = c.err
 		close(r.done)
 	}
-	c.pending = nil
+	c.pending, c.written = nil, 0
 	close(c.done)
 }
 
@@ -220,7 +269,8 @@ func (c *Conn) abortSoon(cause error) {
 func (c *Conn) Close() {
 	c.mu.Lock()
 	if c.err == nil {
-		c.closing = c.queue(&pgproto3.Terminate{}) == nil
+		c.closing = true
+		c.flush()
 	}
 	c.mu.Unlock()
 	c.abortSoon(net.ErrClosed)
@@ -238,14 +288,14 @@ func (c *Conn) Err() error {
 }
 
 // Exited reports whether the server process announced its own exit. Poolers use other codes.
-func (c *Conn) Exited() bool { return strings.HasPrefix(Code(c.Err()), "57P0") }
+func (c *Conn) Exited() bool { return strings.HasPrefix(pgerr.Code(c.Err()), "57P0") }
 
-// Delay returns how long the oldest pending statement has waited for its reply.
+// Delay returns how long the server has owed a reply without completing one.
 func (c *Conn) Delay() time.Duration {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if len(c.pending) == 0 {
 		return 0
 	}
-	return time.Since(c.pending[0].Sent)
+	return time.Since(c.progress)
 }

@@ -5,9 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"strconv"
-	"time"
-
-	"github.com/jackc/pgx/v5/pgconn"
+	"sync/atomic"
 )
 
 // ErrUnexpectedReply reports a reply that cannot belong to the statement that was sent.
@@ -15,16 +13,28 @@ var ErrUnexpectedReply = errors.New("unexpected reply from the server")
 
 // Reply is the future result of [Conn.Send].
 type Reply struct {
-	// Sent is a moment before the statement was written. It is zero if it was never queued.
-	Sent time.Time
-
+	sql  string // until it is written
+	sent atomic.Bool
 	done chan struct{}
 	rows []Row
 	err  error
 }
 
+// Sent reports whether the statement may have reached the server.
+func (r *Reply) Sent() bool { return r.sent.Load() }
+
 // Done is closed when the reply is complete or the connection has ended.
 func (r *Reply) Done() <-chan struct{} { return r.done }
+
+// Complete reports whether Done is closed.
+func (r *Reply) Complete() bool {
+	select {
+	case <-r.done:
+		return true
+	default:
+		return false
+	}
+}
 
 // Rows waits for the reply. A failed statement returns the rows that preceded the error.
 // The end of ctx stops only the wait.
@@ -91,26 +101,12 @@ const (
 	DivisionByZero        = "22012"
 	UniqueViolation       = "23505"
 	UnknownStatement      = "26000"
+	ReadOnlyTransaction   = "25006"
 	InsufficientPrivilege = "42501"
-	UndefinedObject       = "42704"
 	UndefinedTable        = "42P01"
+	DuplicateObject       = "42710"
 	DuplicateTable        = "42P07"
 	TooManyConnections    = "53300"
 	LockNotAvailable      = "55P03"
 	QueryCanceled         = "57014"
 )
-
-// Code returns the SQLSTATE in err, or "". It also understands database/sql drivers other than pgx.
-func Code(err error) string {
-	if coded, ok := errors.AsType[sqlStater](err); ok {
-		return coded.SQLState()
-	}
-	return ""
-}
-
-type sqlStater interface {
-	error
-	SQLState() string
-}
-
-var _ sqlStater = (*pgconn.PgError)(nil)

@@ -1,0 +1,145 @@
+package pgbackend
+
+import (
+	"context"
+	"encoding/hex"
+	"errors"
+	"fmt"
+	"strings"
+
+	"github.com/jackc/pgx/v5"
+
+	"github.com/locker/locker"
+	"github.com/locker/locker/internal/backend"
+	"github.com/locker/locker/internal/backend/pgerr"
+	"github.com/locker/locker/pgbackend/internal/wire"
+)
+
+var _ locker.TxRecordStore = (*Backend)(nil)
+
+var errRecordLocked = backend.Unavailable(errors.New("another transaction has locked the record or its table"))
+
+// InTx lets a record be written in tx, for example by job.Run.SaveTx. The transaction must be in the
+// Backend's database. For database/sql, use sqlbackend.InTx.
+func InTx(tx pgx.Tx) locker.Tx {
+	return func(ctx context.Context, statement string, args ...any) (int64, error) {
+		tag, err := tx.Exec(ctx, statement, args...)
+		return tag.RowsAffected(), err
+	}
+}
+
+// ClaimRecord implements [locker.RecordStore]. It creates the table locker_records if necessary.
+func (b *Backend) ClaimRecord(ctx context.Context, key string, token uint64) (rec locker.Record, err error) {
+	err = b.callRecord(ctx, "claim record", locker.Record{Key: key, Token: token}, func(ctx context.Context) error {
+		rows, err := b.pool.Exec(ctx, b.records.Claim(key, token))
+		if missingTable(err) {
+			if err := b.createRecords(ctx); err != nil {
+				return err
+			}
+			rows, err = b.pool.Exec(ctx, b.records.Claim(key, token))
+		}
+		switch {
+		case err != nil:
+			return err
+		case len(rows) == 0:
+			return locker.ErrStaleToken
+		}
+		rec, err = scanRecord(key, rows[0])
+		return err
+	})
+	return rec, err
+}
+
+// WriteRecord implements [locker.RecordStore].
+func (b *Backend) WriteRecord(ctx context.Context, rec locker.Record) error {
+	return b.callRecord(ctx, "write record", rec, func(ctx context.Context) error {
+		rows, err := b.pool.Exec(ctx, b.records.Write(rec.Key, rec.Token, rec.Seq, rec.Value))
+		if missingTable(err) || err == nil && len(rows) == 0 {
+			return locker.ErrStaleToken
+		}
+		return err
+	})
+}
+
+// WriteRecordTx implements [locker.TxRecordStore].
+func (b *Backend) WriteRecordTx(ctx context.Context, tx locker.Tx, rec locker.Record) error {
+	return b.callRecord(ctx, "write record", rec, func(ctx context.Context) error {
+		if tx == nil {
+			return errors.New("nil transaction")
+		}
+		rows, err := tx(ctx, b.records.WriteTx(), b.opts.Prefix, []byte(rec.Key), int64(rec.Token), int64(rec.Seq), rec.Value)
+		switch {
+		case missingTable(err):
+			return fmt.Errorf("%w: the transaction's database has no records: %w", locker.ErrStaleToken, err)
+		case err == nil && rows == 0:
+			return locker.ErrStaleToken
+		}
+		return err
+	})
+}
+
+// ReadRecord implements [locker.RecordStore].
+func (b *Backend) ReadRecord(ctx context.Context, key string) (rec locker.Record, err error) {
+	err = b.callRecord(ctx, "read record", locker.Record{Key: key, Token: 1}, func(ctx context.Context) error {
+		rows, err := b.pool.Exec(ctx, b.records.Read(key))
+		switch {
+		case missingTable(err), err == nil && len(rows) == 0:
+			rec, err = locker.Record{Key: key}, nil
+		case err == nil:
+			rec, err = scanRecord(key, rows[0])
+		}
+		return err
+	})
+	return rec, err
+}
+
+// DeleteRecord implements [locker.RecordStore].
+func (b *Backend) DeleteRecord(ctx context.Context, key string) error {
+	return b.callRecord(ctx, "delete record", locker.Record{Key: key, Token: 1}, func(ctx context.Context) error {
+		if _, err := b.pool.Exec(ctx, b.records.Delete(key)); !missingTable(err) {
+			return err
+		}
+		return nil
+	})
+}
+
+// callRecord is [Backend.call] for a method that needs rec to be valid.
+func (b *Backend) callRecord(ctx context.Context, op string, rec locker.Record, body func(context.Context) error) error {
+	return b.call(ctx, op, rec.Key, func(ctx context.Context) error {
+		err := rec.Validate()
+		if err == nil {
+			err = body(ctx)
+		}
+		if pgerr.Code(err) == wire.LockNotAvailable {
+			return errRecordLocked
+		}
+		return err
+	})
+}
+
+func (b *Backend) createRecords(ctx context.Context) error {
+	err := errors.New("ddl is false")
+	if !b.opts.WithoutDDL {
+		_, err = b.pool.Exec(ctx, b.records.Create())
+	}
+	switch code := pgerr.Code(err); {
+	case code == wire.UniqueViolation, code == wire.DuplicateTable, code == wire.DuplicateObject:
+		return nil // another client was first
+	case code == wire.InsufficientPrivilege, b.opts.WithoutDDL:
+		return fmt.Errorf("cannot create the table for records (%w): have an administrator run %s; "+
+			"GRANT SELECT, INSERT, UPDATE, DELETE ON %s TO <role>", err, b.records.Definition(), b.records.Table)
+	}
+	return err
+}
+
+func missingTable(err error) bool { return pgerr.Classify(err) == pgerr.MissingTable }
+
+func scanRecord(key string, row wire.Row) (locker.Record, error) {
+	var token, seq int64
+	var text string
+	if err := row.Scan(&token, &seq, &text); err != nil {
+		return locker.Record{}, err
+	}
+	value, err := hex.DecodeString(strings.TrimPrefix(text, `\x`))
+	return locker.Record{Key: key, Token: uint64(token), Seq: uint64(seq), Value: value}, err
+}

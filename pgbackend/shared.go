@@ -1,0 +1,118 @@
+package pgbackend
+
+import (
+	"context"
+	"time"
+
+	"github.com/locker/locker/pgbackend/internal/pool"
+	"github.com/locker/locker/pgbackend/internal/query"
+	"github.com/locker/locker/pgbackend/internal/wire"
+)
+
+// rejoinPause is how long readers let a writer take to queue again after its round has ended.
+const rejoinPause = 20 * time.Millisecond
+
+// turn is the result of a round that leaves the attempt to a shared session.
+type turn uint8
+
+const (
+	// turnUnsure means that no writer was in the way. One may be between two rounds, if it is of
+	// an earlier release or has to take turns, so the attempt is delayed and yields to waiters.
+	turnUnsure turn = iota
+	turnMissed      // the key is still busy
+	turnFirst       // the key is free, and the queue lock holds off the other waiters
+)
+
+// readersRound is a round that one reader waits for all of this Backend's readers of a key. They
+// take one connection, and are admitted together.
+type readersRound struct {
+	leader *request
+	done   chan struct{}
+	turn   turn // valid when done is closed
+}
+
+// waitShared is wait for a reader.
+func (b *Backend) waitShared(ctx context.Context, r *request) error {
+	b.mu.Lock()
+	round := b.rounds[r.key.Lock]
+	if round == nil {
+		round = &readersRound{leader: r, done: make(chan struct{})}
+		b.rounds[r.key.Lock] = round
+	}
+	b.mu.Unlock()
+	if round.leader == r {
+		defer b.endRound(r, turnUnsure) // if it fails, the others try for themselves
+		return b.wait(ctx, r)
+	}
+	if err := await(ctx, round.done); err != nil {
+		return err
+	}
+	return b.takeTurn(ctx, r, round.turn)
+}
+
+// endRound passes a result to the readers that r leads, if any.
+func (b *Backend) endRound(r *request, t turn) {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	if round := b.rounds[r.key.Lock]; round != nil && round.leader == r {
+		delete(b.rounds, r.key.Lock)
+		round.turn = t
+		close(round.done)
+	}
+}
+
+func (b *Backend) takeTurn(ctx context.Context, r *request, t turn) error {
+	switch t {
+	case turnMissed:
+		return r.held()
+	case turnUnsure:
+		if err := awaitFor(ctx, nil, rejoinPause); err != nil {
+			return err
+		}
+	}
+	return b.try(ctx, r, t == turnFirst)
+}
+
+// awaitRounds waits for the reply to a waiting statement. While readers hold the key, a writer
+// keeps the queue lock and sends further rounds with again, because new readers would enter between
+// two ordinary ones. It returns the last reply.
+func (b *Backend) awaitRounds(
+	ctx context.Context, r *request, slot *pool.Slot, reply *wire.Reply, again func(prefix string) *wire.Reply,
+) *wire.Reply {
+	for {
+		b.awaitRound(ctx, slot, reply)
+		rows, err := reply.Rows(b.gate.Context())
+		stayed, known := flag(rows, query.RowStayed)
+		if r.Shared || known && !stayed {
+			return reply
+		}
+		if granted, _ := flag(rows, query.RowGranted); granted || err != nil || ctx.Err() != nil || b.othersQueued(r) {
+			if err := slot.Send(slot.SQL.LeaveQueue(r.key, query.Exclusive)).Wait(b.gate.Context()); err != nil {
+				slot.Abort(err)
+			}
+			return reply
+		}
+		reply = again(slot.SQL.Resume(r.key))
+	}
+}
+
+// othersQueued reports whether a request needs the session of writer r. The readers of its own key
+// do not: they have to wait for r anyway.
+func (b *Backend) othersQueued(r *request) bool {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	if b.rounds[r.key.Lock] != nil {
+		return b.pool.Queued() > 1
+	}
+	return b.pool.Queued() > 0
+}
+
+// flag returns the value of the row with a name, and whether there is one.
+func flag(rows []wire.Row, name string) (value, found bool) {
+	for _, row := range rows {
+		if len(row) == 2 && row[0] == name {
+			found = row[1:].Scan(&value) == nil
+		}
+	}
+	return value, found
+}

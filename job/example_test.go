@@ -1,0 +1,209 @@
+package job_test
+
+import (
+	"context"
+	"database/sql"
+	"errors"
+	"fmt"
+	"log"
+	"strconv"
+	"time"
+
+	"github.com/locker/locker"
+	"github.com/locker/locker/job"
+	"github.com/locker/locker/membackend"
+	"github.com/locker/locker/sqlbackend"
+	_ "github.com/locker/locker/sqlbackend/postgres"
+)
+
+func newClient() *locker.Client {
+	client, err := locker.New(membackend.New())
+	if err != nil {
+		log.Fatal(err)
+	}
+	return client
+}
+
+// The first run fails after two pages. The second recovers it and resumes.
+func ExampleJob_Do() {
+	ctx, client := context.Background(), newClient()
+	defer client.Close()
+	const pages = 3
+	sourceDown := true
+	importPage := func(_ context.Context, page int) error {
+		if page == pages && sourceDown {
+			return errors.New("the source is down")
+		}
+		fmt.Println("imported page", page)
+		return nil
+	}
+	deletePartialFiles := func(_ context.Context, token uint64) error {
+		fmt.Println("cleaned up after token", token)
+		return nil
+	}
+
+	j := job.Job{
+		Key: "import",
+		Recover: func(ctx context.Context, run *job.Run) error {
+			return deletePartialFiles(ctx, run.Previous.Token)
+		},
+		Work: func(ctx context.Context, run *job.Run) error {
+			done, _ := strconv.Atoi(string(run.Checkpoint)) // 0 without a checkpoint
+			for page := done + 1; page <= pages; page++ {
+				if err := importPage(ctx, page); err != nil {
+					return err
+				}
+				if err := run.Save(ctx, []byte(strconv.Itoa(page))); err != nil {
+					return err
+				}
+			}
+			return nil
+		},
+	}
+	err := j.Do(ctx, client)
+	fmt.Println(err)
+
+	sourceDown = false
+	fmt.Println(j.Do(ctx, client))
+	// Output:
+	// imported page 1
+	// imported page 2
+	// the source is down
+	// cleaned up after token 1
+	// imported page 3
+	// <nil>
+}
+
+// Each page and its checkpoint commit together, so no page is imported twice.
+func ExampleRun_SaveTx() {
+	ctx := context.Background()
+	db, err := sql.Open("pgx", "postgres://localhost/app")
+	if err != nil {
+		log.Fatal(err)
+	}
+	defer db.Close()
+	client, err := locker.Open(ctx, "postgres+table://localhost/app")
+	if err != nil {
+		log.Fatal(err)
+	}
+	defer client.Close()
+
+	importPage := func(ctx context.Context, run *job.Run, page int) error {
+		tx, err := db.BeginTx(ctx, nil)
+		if err != nil {
+			return err
+		}
+		defer func() { _ = tx.Rollback() }()
+		if _, err := tx.ExecContext(ctx, `INSERT INTO pages (page) VALUES ($1)`, page); err != nil {
+			return err
+		}
+		if err := run.SaveTx(ctx, sqlbackend.InTx(tx), []byte(strconv.Itoa(page))); err != nil {
+			return err
+		}
+		return tx.Commit()
+	}
+	j := job.Job{Key: "import", Work: func(ctx context.Context, run *job.Run) error {
+		done, _ := strconv.Atoi(string(run.Checkpoint))
+		for page := done + 1; page <= 100; page++ {
+			if err := importPage(ctx, run, page); err != nil {
+				return err
+			}
+		}
+		return nil
+	}}
+	if err := j.Do(ctx, client); err != nil {
+		log.Print(err)
+	}
+}
+
+func ExampleJob_Do_daily() {
+	ctx, client := context.Background(), newClient()
+	defer client.Close()
+	berlin, err := time.LoadLocation("Europe/Berlin")
+	if err != nil {
+		log.Fatal(err)
+	}
+	buildReport := func(context.Context, *job.Run) error {
+		fmt.Println("building the report")
+		return nil
+	}
+
+	j := job.Job{Key: "report", Every: 24 * time.Hour, Location: berlin, Work: buildReport}
+	switch err := j.Do(ctx, client); {
+	case errors.Is(err, job.ErrDone):
+		fmt.Println("today's report is done")
+	case err != nil:
+		log.Print(err)
+	}
+	// Output: building the report
+}
+
+func ExampleJob_Do_oncePerPeriod() {
+	ctx, client := context.Background(), newClient()
+	defer client.Close()
+
+	j := job.Job{Key: "invoices", Period: "2026-12", Work: func(_ context.Context, run *job.Run) error {
+		fmt.Println("sending the invoices for", run.Period)
+		return nil
+	}}
+	for range 2 {
+		if err := j.Do(ctx, client); errors.Is(err, job.ErrDone) {
+			fmt.Println("already sent")
+		}
+	}
+	// Output:
+	// sending the invoices for 2026-12
+	// already sent
+}
+
+// A new leader finishes what the last one left undone.
+func ExampleJob_DoLocked() {
+	client := newClient()
+	defer client.Close()
+
+	j := job.Job{Key: "compaction", Every: 24 * time.Hour, Work: func(context.Context, *job.Run) error {
+		fmt.Println("compacting")
+		return nil
+	}}
+	err := client.Lead(context.Background(), j.Key, func(ctx context.Context, lock *locker.Lock) error {
+		return j.DoLocked(ctx, client, lock)
+	})
+	fmt.Println(err)
+	// Output:
+	// compacting
+	// <nil>
+}
+
+func ExampleJob_Status() {
+	ctx, client := context.Background(), newClient()
+	defer client.Close()
+
+	j := job.Job{Key: "backup", Work: func(context.Context, *job.Run) error { return errors.New("disk full") }}
+	_ = j.Do(ctx, client)
+	status, err := j.Status(ctx, client)
+	if err != nil {
+		log.Fatal(err)
+	}
+	fmt.Println(status.Running, status.Failures, status.LastFailure.Error)
+	// Output: false 1 disk full
+}
+
+func ExampleJob_Delete() {
+	ctx, client := context.Background(), newClient()
+	defer client.Close()
+
+	j := job.Job{Key: "backup", Period: "2026-12-25", Work: func(context.Context, *job.Run) error { return nil }}
+	fmt.Println(j.Do(ctx, client))
+	fmt.Println(j.Delete(ctx, client))
+	fmt.Println(j.Do(ctx, client)) // the period runs again
+	// Output:
+	// <nil>
+	// <nil>
+	// <nil>
+}
+
+func ExampleJob_PeriodAt() {
+	j := job.Job{Every: 6 * time.Hour}
+	fmt.Println(j.PeriodAt(time.Date(2026, 12, 25, 14, 30, 0, 0, time.UTC)))
+	// Output: 2026-12-25T12:00:00Z <nil>
+}

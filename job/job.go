@@ -1,0 +1,149 @@
+package job
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"time"
+
+	"github.com/locker/locker"
+)
+
+// ErrDone means that a run was skipped because its period has succeeded or a newer one has begun.
+var ErrDone = errors.New("job: the period is done")
+
+var errShared = errors.New("a job needs an exclusive lock, and cannot be combined with WithShared")
+
+// Job describes work that runs under a lock. Fields may be added.
+type Job struct {
+	// Key names the lock and its record.
+	Key string
+	// Work does the job. Its context is canceled as in [locker.Client.Do]. The run succeeds if Work
+	// returns nil while the lock is valid. An error, a panic, a lost lock or the death of the process
+	// leaves the run unfinished.
+	Work func(ctx context.Context, run *Run) error
+	// Recover, if not nil, runs before Work if run.Previous is unfinished. If it does not succeed,
+	// Work does not start, and the next call recovers the same run. It must therefore be safe to
+	// repeat. If it undoes work, it must also change or discard the checkpoint with [Run.Save].
+	Recover func(ctx context.Context, run *Run) error
+
+	// Period, if not empty, names the period that the run is for, such as "2026-12". It is at most
+	// 128 bytes of printable UTF-8. Later periods must have greater names. Two RFC 3339 times are
+	// compared as times, and other names as text in which digits are compared as numbers.
+	Period string
+	// Every, if not zero, derives Period from the time at which Do is called. Periods follow the
+	// clock in Location: 24 hours is a calendar day, and seven days begin on Monday. A period's
+	// name is its start in RFC 3339.
+	Every time.Duration
+	// Location is the time zone for Every. The default is UTC.
+	Location *time.Location
+
+	// Options configure the lock. A job has one holder, so [locker.WithPermits] is ignored, and
+	// [locker.WithShared] is an error.
+	Options []locker.Option
+	// Records, if not nil, keeps the record in place of the Client's backend.
+	Records locker.RecordStore
+}
+
+// Do acquires the lock, recovers an unfinished run, runs the work, records how it ended, and releases
+// the lock. It returns nil if a success was recorded. Otherwise the error matches:
+//
+//   - The error of [locker.Client.Acquire], or [errors.ErrUnsupported] if the backend keeps no records.
+//   - [ErrDone], if the period was skipped.
+//   - The error of Recover or Work.
+//   - [locker.ErrLost], if the lock was lost.
+//   - The error of the record's server. Work may then have succeeded, and may run again.
+func (j Job) Do(ctx context.Context, client *locker.Client) error {
+	r, err := j.prepare(client)
+	if err != nil {
+		return err
+	}
+	var result error
+	err = client.Do(ctx, j.Key, func(ctx context.Context, lock *locker.Lock) error {
+		if result = r.run(ctx, lock); r.skipped {
+			return nil // observers must not count a skipped period as failed work
+		}
+		return result
+	}, j.lockOptions()...)
+	if r.skipped {
+		lost, ok := errors.AsType[*locker.DoError](err)
+		if !ok {
+			return result
+		}
+		lost.Work = result
+	}
+	if r.succeeded {
+		return nil // the fence accepted the outcome, so a loss came too late to matter
+	}
+	return err
+}
+
+// DoLocked is like [Job.Do] for a caller that already holds the lock on Key, such as the function
+// passed to [locker.Client.Lead]. It ignores Options and does not release the lock. Calls with one
+// lock must not overlap.
+func (j Job) DoLocked(ctx context.Context, client *locker.Client, lock *locker.Lock) error {
+	r, err := j.prepare(client)
+	if err != nil {
+		return err
+	}
+	if lock == nil || lock.Key() != j.Key {
+		return j.fail(errors.New("the lock is not the lock on the job's key"))
+	}
+	ctx, cancel := lock.Bind(ctx)
+	defer cancel()
+	err = r.run(ctx, lock)
+	if end := lock.Err(); err != nil && errors.Is(end, locker.ErrLost) && !errors.Is(err, locker.ErrLost) {
+		return errors.Join(end, err)
+	}
+	return err
+}
+
+// Delete takes the lock and deletes the job's record, so that the next run is like the first.
+// It uses only Key, Options and Records.
+func (j Job) Delete(ctx context.Context, client *locker.Client) error {
+	store, err := j.store(client)
+	if err != nil {
+		return err
+	}
+	return client.Do(ctx, j.Key, func(ctx context.Context, lock *locker.Lock) error {
+		if lock.Shared() {
+			return j.fail(errShared)
+		}
+		return store.DeleteRecord(ctx, j.Key)
+	}, j.lockOptions()...)
+}
+
+// prepare validates the job and fixes its period.
+func (j Job) prepare(client *locker.Client) (*runner, error) {
+	if j.Work == nil {
+		return nil, j.fail(errors.New("the work function is nil"))
+	}
+	period, err := j.PeriodAt(time.Now())
+	if err != nil {
+		return nil, j.fail(err)
+	}
+	j.Period = period
+	store, err := j.store(client)
+	return &runner{job: j, store: store}, err
+}
+
+func (j Job) store(client *locker.Client) (locker.RecordStore, error) {
+	if j.Records != nil {
+		return j.Records, nil
+	}
+	if store, ok := locker.As[locker.RecordStore](client.Locker()); ok {
+		return store, nil
+	}
+	backend := client.Locker().Capabilities().Backend
+	return nil, j.fail(fmt.Errorf("%w: the %s backend keeps no job records", errors.ErrUnsupported, backend))
+}
+
+func (j Job) lockOptions() []locker.DoOption {
+	opts := make([]locker.DoOption, 0, len(j.Options)+1)
+	for _, o := range j.Options {
+		opts = append(opts, o)
+	}
+	return append(opts, locker.WithPermits(1))
+}
+
+func (j Job) fail(err error) error { return &locker.Error{Op: "job", Key: j.Key, Err: err} }

@@ -1,0 +1,225 @@
+package job
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"fmt"
+	"math/rand/v2"
+	"sync"
+	"time"
+
+	"github.com/locker/locker"
+)
+
+// Limits on one access to the record.
+const (
+	attemptTimeout = 5 * time.Second
+	retryTimeout   = time.Minute
+)
+
+// runner performs one call of a job. It claims the record, writes it before the work, and writes it
+// again afterwards.
+type runner struct {
+	job       Job
+	store     locker.RecordStore
+	lock      *locker.Lock
+	succeeded bool // a success has been recorded
+	skipped   bool // the period was already done
+
+	mu     sync.Mutex // guards the rest while Recover or Work runs
+	state  state
+	seq    uint64
+	unsure bool // the stored checkpoint may differ from the one in state
+}
+
+var errPanic = errors.New("the function panicked or ended its goroutine")
+
+func (r *runner) run(ctx context.Context, lock *locker.Lock) error {
+	if lock.Shared() {
+		return r.job.fail(errShared)
+	}
+	r.lock = lock
+	var err error
+	if r.state, err = r.claim(ctx); err != nil {
+		return err
+	}
+	r.state.markVanished()
+	if err := r.state.admit(r.job.Period); err != nil {
+		r.skipped = errors.Is(err, ErrDone)
+		return r.job.fail(err)
+	}
+	previous := r.state.Last
+	attempt := Attempt{
+		Outcome: Running, Token: lock.Token(), Holder: printable(lock.Holder(), locker.MaxHolderLength),
+		Period: r.job.Period, Started: time.Now().UTC(),
+	}
+	if previous.Unfinished() && !r.state.Recovered && r.job.Recover != nil {
+		if err := r.recover(ctx, attempt); err != nil {
+			return err
+		}
+	}
+	if ctx.Err() != nil {
+		return context.Cause(ctx)
+	}
+	r.state.begin(attempt)
+	if err := r.write(ctx); err != nil {
+		return err
+	}
+	return r.call(ctx, r.job.Work, r.newRun(previous, r.job.Period), func(result error) error {
+		r.state.end(attempt.ended(result))
+		err := r.conclude(ctx, result)
+		r.succeeded = err == nil
+		return err
+	})
+}
+
+// recover runs Recover. The write that begins the work records its success.
+func (r *runner) recover(ctx context.Context, attempt Attempt) error {
+	// A checkpoint that recovery changes still describes the work of the earlier period.
+	period := r.state.CheckpointPeriod
+	if r.state.checkpoint == nil {
+		period = r.state.Last.Period
+	}
+	return r.call(ctx, r.job.Recover, r.newRun(r.state.Last, period), func(result error) error {
+		switch {
+		case result != nil:
+			result = fmt.Errorf("recovery: %w", result)
+			r.state.countFailure(attempt.ended(result))
+			return r.conclude(ctx, result)
+		case ctx.Err() != nil: // the work will not begin
+			r.state.Recovered = true
+			return r.conclude(ctx, context.Cause(ctx))
+		}
+		return r.refresh(ctx)
+	})
+}
+
+func (r *runner) newRun(previous Attempt, period string) *Run {
+	return &Run{
+		Lock: r.lock, Period: r.job.Period, Previous: previous, LastPeriod: r.state.SucceededPeriod,
+		Checkpoint: bytes.Clone(r.state.checkpoint), CheckpointPeriod: r.state.CheckpointPeriod,
+		runner: r, period: period,
+	}
+}
+
+// call runs f unless ctx is done, and passes its result to after, even if f panics.
+func (r *runner) call(ctx context.Context, f func(context.Context, *Run) error, run *Run, after func(error) error) (err error) {
+	err = errPanic
+	defer func() {
+		r.mu.Lock()
+		defer r.mu.Unlock()
+		run.ended = true
+		// Shutdown's ErrClosed only asks the work to stop. The lock is still held.
+		if end := r.lock.Err(); err == nil && !errors.Is(end, locker.ErrClosed) {
+			err = end
+		}
+		err = after(err)
+	}()
+	if ctx.Err() != nil {
+		return context.Cause(ctx)
+	}
+	return f(ctx, run)
+}
+
+// ended returns the attempt as it ends with the given result.
+func (a Attempt) ended(result error) Attempt {
+	a.Outcome, a.Ended = Succeeded, time.Now().UTC()
+	if result != nil {
+		a.Outcome, a.Error = Failed, printable(result.Error(), maxErrorLength)
+	}
+	return a
+}
+
+// conclude writes the final state, and returns the run's result.
+func (r *runner) conclude(ctx context.Context, result error) error {
+	if result == nil {
+		if err := r.write(context.WithoutCancel(ctx)); err != nil {
+			return r.job.fail(fmt.Errorf("the work succeeded, but that may not have been recorded: %w", err))
+		}
+		return nil
+	}
+	// A failure needs no retry, and its error matters more than this write's: without the write the
+	// run is unfinished too.
+	once, cancel := context.WithCancel(ctx)
+	cancel()
+	if r.refresh(once) == nil {
+		_ = r.write(once)
+	}
+	return result
+}
+
+// claim fences out earlier runs and returns the stored state.
+func (r *runner) claim(ctx context.Context) (state, error) {
+	var rec locker.Record
+	err := r.retry(ctx, func(ctx context.Context) (err error) {
+		rec, err = r.store.ClaimRecord(ctx, r.job.Key, r.lock.Token())
+		return err
+	})
+	if errors.Is(err, locker.ErrStaleToken) && r.lock.Err() == nil {
+		return state{}, fmt.Errorf("%w; if the lock server was replaced or lost its data, delete the job's record", err)
+	}
+	if err != nil {
+		return state{}, err
+	}
+	r.seq = max(r.seq, rec.Seq)
+	s, err := decode(rec)
+	if err != nil {
+		return state{}, r.job.fail(err)
+	}
+	return s, nil
+}
+
+// refresh reads the checkpoint that was really stored, if that is in doubt. The claim waits for a
+// transaction that is still committing.
+func (r *runner) refresh(ctx context.Context) error {
+	if !r.unsure {
+		return nil
+	}
+	stored, err := r.claim(ctx)
+	if err == nil {
+		r.state.checkpoint, r.state.CheckpointPeriod, r.unsure = stored.checkpoint, stored.CheckpointPeriod, false
+	}
+	return err
+}
+
+// next returns the record for the next write.
+func (r *runner) next() (locker.Record, error) {
+	r.seq++
+	value, err := r.state.encode()
+	return locker.Record{Key: r.job.Key, Value: value, Token: r.lock.Token(), Seq: r.seq}, err
+}
+
+func (r *runner) write(ctx context.Context) error {
+	rec, err := r.next()
+	if err == nil {
+		err = r.retry(ctx, func(ctx context.Context) error { return r.store.WriteRecord(ctx, rec) })
+	}
+	r.unsure = err != nil
+	return err
+}
+
+// retry calls access once, and again during an outage while ctx is not done and the lock is valid.
+func (r *runner) retry(ctx context.Context, access func(context.Context) error) error {
+	waiting, stop := context.WithTimeout(ctx, retryTimeout)
+	defer stop()
+	for pause := 100 * time.Millisecond; ; pause = min(2*pause, 2*time.Second) {
+		attempt, cancel := context.WithTimeout(context.WithoutCancel(ctx), attemptTimeout)
+		err := access(attempt)
+		cancel()
+		if errors.Is(err, context.DeadlineExceeded) && !errors.Is(err, locker.ErrUnavailable) {
+			err = fmt.Errorf("%w: %w", locker.ErrUnavailable, err)
+		}
+		if !errors.Is(err, locker.ErrUnavailable) {
+			return err
+		}
+		timer := time.NewTimer(pause/2 + rand.N(pause))
+		select {
+		case <-timer.C:
+		case <-waiting.Done():
+			return err
+		case <-r.lock.Done():
+			return err
+		}
+	}
+}

@@ -1,0 +1,151 @@
+package job
+
+import (
+	"bytes"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"strings"
+	"time"
+	"unicode"
+
+	"github.com/locker/locker"
+)
+
+// MaxCheckpoint is the most bytes that a checkpoint can have. The rest of the record is for the
+// job's history.
+const MaxCheckpoint = 48 << 10
+
+const maxErrorLength = 256
+
+// Outcome says how a run ended.
+type Outcome string
+
+// The outcomes. The zero value means that there was no such run.
+const (
+	Running   Outcome = "running"   // the run has not ended; only Status reports this
+	Succeeded Outcome = "succeeded" // the work returned nil while the lock was valid
+	Failed    Outcome = "failed"    // the holder recorded an error, a panic or the loss of its lock
+	Vanished  Outcome = "vanished"  // the holder recorded no end: it died or could not reach the server
+)
+
+// Attempt describes one run. Its times come from the holder's clock. Fields may be added.
+type Attempt struct {
+	Outcome Outcome   `json:"outcome"`
+	Token   uint64    `json:"token"`
+	Holder  string    `json:"holder"`
+	Period  string    `json:"period,omitzero"`
+	Started time.Time `json:"started"`
+	Ended   time.Time `json:"ended,omitzero"` // zero unless the run succeeded or failed
+	Error   string    `json:"error,omitzero"` // the start of a failed run's error message
+}
+
+// Unfinished reports whether the run failed or vanished.
+func (a Attempt) Unfinished() bool { return a.Outcome == Failed || a.Outcome == Vanished }
+
+// formatVersion is the version of the stored state. Readers refuse any other.
+const formatVersion = 1
+
+// state is the content of a job's record: a line of JSON, followed by the checkpoint's bytes.
+type state struct {
+	Version     int     `json:"version"`
+	Last        Attempt `json:"last,omitzero"`      // the last run whose work began
+	Recovered   bool    `json:"recovered,omitzero"` // Last is unfinished, and its recovery has succeeded
+	LastSuccess Attempt `json:"last_success,omitzero"`
+	LastFailure Attempt `json:"last_failure,omitzero"` // of work or of recovery
+	Failures    int     `json:"failures,omitzero"`     // since LastSuccess
+
+	NewestPeriod     string `json:"newest_period,omitzero"`    // the greatest period whose work began
+	SucceededPeriod  string `json:"succeeded_period,omitzero"` // the greatest period that succeeded
+	CheckpointPeriod string `json:"checkpoint_period,omitzero"`
+	checkpoint       []byte
+}
+
+func decode(rec locker.Record) (state, error) {
+	s := state{Version: formatVersion}
+	if len(rec.Value) == 0 {
+		return s, nil
+	}
+	header, checkpoint, found := bytes.Cut(rec.Value, []byte{'\n'})
+	s.Version = 0
+	switch err := json.Unmarshal(header, &s); {
+	case s.Version > formatVersion:
+		return s, fmt.Errorf("the record has format %d, which needs a newer release of locker", s.Version)
+	case err != nil || !found || s.Version != formatVersion:
+		return s, errors.New("the record is damaged or was not written by a job; delete it to start over")
+	}
+	if len(checkpoint) > 0 {
+		s.checkpoint = checkpoint
+	}
+	return s, nil
+}
+
+func (s state) encode() ([]byte, error) {
+	var b bytes.Buffer
+	e := json.NewEncoder(&b)
+	e.SetEscapeHTML(false)
+	if err := e.Encode(s); err != nil { // ends with a newline
+		return nil, err
+	}
+	return append(b.Bytes(), s.checkpoint...), nil
+}
+
+// markVanished ends a last run that is recorded as running but no longer holds the lock.
+func (s *state) markVanished() {
+	if s.Last.Outcome == Running {
+		s.Last.Outcome = Vanished
+		s.countFailure(s.Last)
+	}
+}
+
+func (s *state) countFailure(a Attempt) {
+	s.LastFailure = a
+	s.Failures++
+}
+
+// admit returns an error matching ErrDone if the period must not run.
+func (s *state) admit(period string) error {
+	switch {
+	case period == "" || s.NewestPeriod == "":
+		return nil
+	case comparePeriods(period, s.NewestPeriod) < 0:
+		return fmt.Errorf("%w: %s is older than %s, which has begun", ErrDone, period, s.NewestPeriod)
+	case s.SucceededPeriod != "" && comparePeriods(period, s.SucceededPeriod) <= 0:
+		return fmt.Errorf("%w: %s has succeeded", ErrDone, period)
+	}
+	return nil
+}
+
+// begin records that the work of a is about to start.
+func (s *state) begin(a Attempt) {
+	s.Last, s.Recovered = a, false
+	if a.Period != "" {
+		s.NewestPeriod = a.Period
+	}
+}
+
+// end records how the work ended.
+func (s *state) end(a Attempt) {
+	s.Last = a
+	if a.Outcome != Succeeded {
+		s.countFailure(a)
+		return
+	}
+	s.LastSuccess, s.Failures = a, 0
+	s.checkpoint, s.CheckpointPeriod = nil, ""
+	if a.Period != "" {
+		s.SucceededPeriod = a.Period
+	}
+}
+
+// printable returns up to limit bytes of text as valid UTF-8, with spaces for control characters.
+// JSON then needs at most twice as many bytes.
+func printable(text string, limit int) string {
+	text = strings.ToValidUTF8(text[:min(len(text), limit)], "")
+	return strings.Map(func(r rune) rune {
+		if unicode.IsControl(r) {
+			return ' '
+		}
+		return r
+	}, text)
+}

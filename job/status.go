@@ -1,0 +1,70 @@
+package job
+
+import (
+	"context"
+	"errors"
+
+	"github.com/locker/locker"
+)
+
+// Status describes a job's runs. It is zero if the job has no record. Fields may be added.
+type Status struct {
+	// Running reports whether the job's work or recovery is running now.
+	Running bool
+	// Last is the last run whose work began.
+	Last Attempt
+	// LastSuccess and LastFailure are the last runs that succeeded and that did not. A recovery that
+	// returns an error counts as a failure.
+	LastSuccess, LastFailure Attempt
+	// Failures counts the failures since LastSuccess.
+	Failures int
+	// Checkpoint is what the next run would resume from.
+	Checkpoint []byte
+}
+
+// Status reads the job's record without taking the lock. It uses only Key and Records.
+//
+// A run whose process has died counts as running until its lock expires. If the backend is not a
+// [locker.Inspector], it counts as running until the next run begins.
+func (j Job) Status(ctx context.Context, client *locker.Client) (Status, error) {
+	store, err := j.store(client)
+	if err != nil {
+		return Status{}, err
+	}
+	var absent uint64 // the token of a run that was seen not to hold the lock
+	for {
+		rec, err := store.ReadRecord(ctx, j.Key)
+		if err != nil {
+			return Status{}, err
+		}
+		s, err := decode(rec)
+		if err != nil {
+			return Status{}, j.fail(err)
+		}
+		if s.Last.Outcome != Running && !s.Last.Unfinished() {
+			return s.status(false), nil
+		}
+		holding, err := client.Inspect(ctx, j.Key)
+		switch {
+		case errors.Is(err, errors.ErrUnsupported):
+			return s.status(s.Last.Outcome == Running), nil
+		case err != nil:
+			return Status{}, err
+		case s.Last.Outcome == Running && holding.Token == s.Last.Token:
+			return s.status(true), nil
+		case s.Last.Outcome == Running && s.Last.Token != absent:
+			absent = s.Last.Token // it may have ended normally since the read
+			continue
+		}
+		s.markVanished()
+		recovering := holding.Token == rec.Token && rec.Token != s.LastFailure.Token && !s.Recovered
+		return s.status(recovering), nil
+	}
+}
+
+func (s state) status(running bool) Status {
+	return Status{
+		Running: running, Last: s.Last, LastSuccess: s.LastSuccess, LastFailure: s.LastFailure,
+		Failures: s.Failures, Checkpoint: s.checkpoint,
+	}
+}

@@ -10,26 +10,26 @@ import (
 	"syscall"
 )
 
-// bus carries what the members of a Redis Cluster tell each other, so that one of them can be cut off. Each member reaches the others
-// by a door, and comes from an address of its own.
+// bus proxies the traffic between the members of a Redis Cluster, so that one can be partitioned.
+// Each member has its own proxy port and its own source address.
 type bus struct {
-	mu      sync.Mutex
-	away    map[int]bool
-	doors   []net.Listener
-	links   map[net.Conn][2]int // between which members
-	carried sync.WaitGroup
+	mu        sync.Mutex
+	away      map[int]bool
+	listeners []net.Listener
+	links     map[net.Conn][2]int // the two members of each connection
+	carried   sync.WaitGroup
 }
 
 func newBus() *bus { return &bus{away: make(map[int]bool), links: make(map[net.Conn][2]int)} }
 
-// comesFrom is the address from which a member connects to the others.
-func comesFrom(member int) string { return "127.0.1." + strconv.Itoa(member+1) }
+// sourceAddr returns the source address of a member's connections to the others.
+func sourceAddr(member int) string { return "127.0.1." + strconv.Itoa(member+1) }
 
-// door opens one to a member that listens at a port, and returns the port at which the others find it.
-func (b *bus) door(ctx context.Context, member, port int) (int, error) {
+// listen starts a proxy for a member that listens on port, and returns the proxy's port.
+func (b *bus) listen(ctx context.Context, member, port int) (int, error) {
 	var l net.Listener
 	var found int
-	for l == nil { // somebody else may find the same port
+	for l == nil { // another process may take the port first
 		var err error
 		if found, err = FreePort(ctx); err != nil {
 			return 0, err
@@ -41,21 +41,21 @@ func (b *bus) door(ctx context.Context, member, port int) (int, error) {
 	}
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	b.doors = append(b.doors, l)
+	b.listeners = append(b.listeners, l)
 	b.carried.Go(func() {
 		for {
 			conn, err := l.Accept()
 			if err != nil {
 				return
 			}
-			b.carried.Go(func() { b.carry(conn, member, port) })
+			b.carried.Go(func() { b.forward(conn, member, port) })
 		}
 	})
 	return found, nil
 }
 
-// carry carries one link until either side ends it, or it is cut.
-func (b *bus) carry(from net.Conn, member, port int) {
+// forward proxies one connection until either side closes it or it is partitioned.
+func (b *bus) forward(from net.Conn, member, port int) {
 	defer from.Close()
 	host, _, _ := net.SplitHostPort(from.RemoteAddr().String())
 	other, _ := strconv.Atoi(host[len("127.0.1."):])
@@ -76,7 +76,7 @@ func (b *bus) carry(from net.Conn, member, port int) {
 	var both sync.WaitGroup
 	for _, way := range [][2]net.Conn{{from, to}, {to, from}} {
 		both.Go(func() {
-			_, _ = io.Copy(way[0], way[1]) // however it ends, the other way ends too
+			_, _ = io.Copy(way[0], way[1]) // any result closes both directions
 			_ = from.Close()
 			_ = to.Close()
 		})
@@ -87,21 +87,21 @@ func (b *bus) carry(from net.Conn, member, port int) {
 	delete(b.links, from)
 }
 
-// isolate cuts a member off, or lets it in again.
+// isolate partitions a member, or reconnects it.
 func (b *bus) isolate(member int, away bool) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	b.away[member] = away
 	for link, ends := range b.links {
 		if away && (ends[0] == member || ends[1] == member) {
-			_ = link.Close() // carry ends the other side
+			_ = link.Close() // forward closes the other side
 		}
 	}
 }
 
 func (b *bus) close() {
 	b.mu.Lock()
-	for _, l := range b.doors {
+	for _, l := range b.listeners {
 		_ = l.Close()
 	}
 	for link := range b.links {

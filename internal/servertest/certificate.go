@@ -13,7 +13,7 @@ import (
 	"time"
 )
 
-// certificate is a server's certificate for 127.0.0.1 and localhost, signed by itself.
+// certificate is a self-signed server certificate for 127.0.0.1 and localhost.
 type certificate struct {
 	cert, key []byte // PEM
 	pool      *x509.CertPool
@@ -53,7 +53,7 @@ func newCertificate() (certificate, error) {
 	return c, nil
 }
 
-// certificateIf is a new one, or nil if none is wanted.
+// certificateIf returns a new certificate if wanted is true, and otherwise nil.
 func certificateIf(wanted bool) (*certificate, error) {
 	if !wanted {
 		return nil, nil

@@ -18,17 +18,17 @@ import (
 	"time"
 )
 
-// EtcdOptions asks for more than a plain server. Any of them makes it a private one.
+// EtcdOptions configures an etcd. Setting any field selects a private server.
 type EtcdOptions struct {
-	Private    bool     // even if LOCKER_TEST_ETCD is set: the test hurts the server
-	TLS        bool     // clients must speak TLS
-	ClientCert bool     // and show a certificate: that of the server is taken, and Server.TLS has it
-	Durable    bool     // every write goes to the disk before it is answered, as in production: for benchmarks
-	Args       []string // more of the server's own flags: "--quota-backend-bytes=…"
+	Private    bool     // ignore LOCKER_TEST_ETCD, because the test injects faults
+	TLS        bool     // require TLS
+	ClientCert bool     // require a client certificate; Server.TLS has one
+	Durable    bool     // sync every write to disk, as in production, for benchmarks
+	Args       []string // extra flags, such as "--quota-backend-bytes=…"
 }
 
-// StartEtcd returns the server named by LOCKER_TEST_ETCD if that is set and the options are zero, else a private etcd
-// of one member. The caller stops it.
+// StartEtcd returns the server named by LOCKER_TEST_ETCD if that is set and the options are zero.
+// Otherwise it starts a private single-member etcd. The caller stops it.
 func StartEtcd(ctx context.Context, opts EtcdOptions) (*Server, error) {
 	private := opts.Private || opts.TLS || opts.ClientCert || opts.Durable || len(opts.Args) > 0
 	if given := os.Getenv("LOCKER_TEST_ETCD"); given != "" && !private {
@@ -45,7 +45,8 @@ func StartEtcd(ctx context.Context, opts EtcdOptions) (*Server, error) {
 	return startEtcdMember(ctx, program, opts, 0, []int{peer})
 }
 
-// startEtcdMember starts the i-th of the members that have these peer ports. It serves once most of them run.
+// startEtcdMember starts member i of the cluster with the given peer ports. It becomes ready once a
+// majority is running.
 func startEtcdMember(ctx context.Context, program string, opts EtcdOptions, i int, peers []int) (*Server, error) {
 	var cert certificate
 	var err error
@@ -63,8 +64,8 @@ func startEtcdMember(ctx context.Context, program string, opts EtcdOptions, i in
 		api.addr = net.JoinHostPort("127.0.0.1", strconv.Itoa(port))
 		command := append([]string{program}, etcdArgs(folder, api, i, peers)...)
 		if !opts.Durable {
-			// Every write is handed to the kernel before it is answered, so a killed server comes back with all that
-			// it has answered. To wait for the disk as well would only help against a crash of the whole machine.
+			// Writes reach the kernel before the reply, so they survive a killed server without an
+			// fsync.
 			command = append(command, "--unsafe-no-fsync")
 		}
 		if cert.pool == nil {
@@ -96,7 +97,7 @@ func startEtcdMember(ctx context.Context, program string, opts EtcdOptions, i in
 	return s, nil
 }
 
-// CertFiles are the server's certificate, which is its own authority, and its key, in PEM.
+// CertFiles returns the PEM files of the server's self-signed certificate and its key.
 func (s *Server) CertFiles() (cert, key string) {
 	return certFile(s.guard.folder), keyFile(s.guard.folder)
 }
@@ -115,12 +116,13 @@ func etcdArgs(folder string, api etcdAPI, i int, peers []int) []string {
 		"--initial-cluster", strings.Join(members, ","),
 		"--initial-cluster-token", members[0],
 		"--log-level", "warn",
-		// A member that starts again and finds more than 5,000 entries to apply refuses requests and fills its log meanwhile.
+		// A restarted member with more than 5,000 entries to apply refuses requests and floods its
+		// log.
 		"--snapshot-count", "1000",
 	}
 }
 
-// etcdProgram finds the etcd that make setup has built, in the repository round the working folder, or one in PATH.
+// etcdProgram returns the etcd that make setup built in this repository, or the one in PATH.
 func etcdProgram() (string, error) {
 	folder, err := os.Getwd()
 	if err != nil {
@@ -139,13 +141,13 @@ func etcdProgram() (string, error) {
 	}
 }
 
-// etcdAPI is the part of a member's API that speaks HTTP and JSON.
+// etcdAPI is a client for a member's HTTP and JSON API.
 type etcdAPI struct {
 	scheme, addr string
 	tls          *tls.Config
 }
 
-// healthy answers nil once the member knows a leader and serves.
+// healthy returns nil if the member is ready and has a leader.
 func (a *etcdAPI) healthy(ctx context.Context) error {
 	var health struct {
 		Health, Reason string
@@ -159,7 +161,7 @@ func (a *etcdAPI) healthy(ctx context.Context) error {
 	return nil
 }
 
-// etcdStatus is what a member says of itself. Numbers of 64 bits are texts in JSON.
+// etcdStatus is a member's status reply. JSON encodes 64-bit numbers as strings.
 type etcdStatus struct {
 	Header struct {
 		Member string `json:"member_id"`
@@ -179,7 +181,7 @@ func (a *etcdAPI) call(ctx context.Context, method, path string, request, reply 
 	return json.Unmarshal(answer, reply)
 }
 
-// send answers what the member does.
+// send makes a request and returns the body of the reply.
 func (a *etcdAPI) send(ctx context.Context, method, path string, request any) ([]byte, error) {
 	body, err := json.Marshal(request)
 	if err != nil {
@@ -207,12 +209,12 @@ func (a *etcdAPI) send(ctx context.Context, method, path string, request any) ([
 	return answer, nil
 }
 
-// givenEtcd finds out whether anybody is there, so that a wrong address fails at once and in clear words.
+// givenEtcd connects to an external server, so that a wrong address fails early with a clear error.
 func givenEtcd(ctx context.Context, rawURL string) (*Server, error) {
 	const name = "servertest: LOCKER_TEST_ETCD"
 	u, err := url.Parse(rawURL)
 	if err != nil || u.Host == "" || u.Scheme != "etcd" && u.Scheme != "etcds" {
-		return nil, errors.New(name + " is no URL of the form etcd://[user:password@]host:port")
+		return nil, errors.New(name + " is not a URL of the form etcd://[user:password@]host:port")
 	}
 	addr := u.Host
 	if u.Port() == "" {

@@ -12,10 +12,12 @@ import (
 	"time"
 )
 
-// EtcdCluster is several etcd members that keep one set of data.
+// EtcdCluster is a private etcd cluster.
 type EtcdCluster struct {
 	Members []*Server
-	URL     string // what locker.Open takes: all members
+	URL     string // for locker.Open; it lists all members
+
+	peers []int // the members' peer ports
 }
 
 // StartEtcdCluster starts a private cluster. The caller stops it.
@@ -30,10 +32,10 @@ func StartEtcdCluster(ctx context.Context, members int) (*EtcdCluster, error) {
 			return nil, fmt.Errorf("servertest: start an etcd cluster: %w", err)
 		}
 	}
-	c := &EtcdCluster{Members: make([]*Server, members)}
+	c := &EtcdCluster{Members: make([]*Server, members), peers: peers}
 	errs := make([]error, members)
 	var all sync.WaitGroup
-	for i := range c.Members { // at once: none serves before most of them run
+	for i := range c.Members { // concurrently, because none is ready before a majority is running
 		all.Go(func() { c.Members[i], errs[i] = startEtcdMember(ctx, program, EtcdOptions{Private: true}, i, peers) })
 	}
 	all.Wait()
@@ -48,10 +50,37 @@ func StartEtcdCluster(ctx context.Context, members int) (*EtcdCluster, error) {
 	return c, nil
 }
 
-// api is where a member answers.
+// AddLearner starts a member that does not vote, and adds it to Members and URL.
+func (c *EtcdCluster) AddLearner(ctx context.Context) error {
+	program, err := etcdProgram()
+	if err != nil {
+		return err
+	}
+	peer, err := FreePort(ctx)
+	if err != nil {
+		return err
+	}
+	member := struct {
+		PeerURLs  []string `json:"peerURLs"`
+		IsLearner bool     `json:"isLearner"`
+	}{[]string{fmt.Sprintf("http://127.0.0.1:%d", peer)}, true}
+	if err := c.api(0).call(ctx, http.MethodPost, "/v3/cluster/member/add", member, &struct{}{}); err != nil {
+		return fmt.Errorf("servertest: add a learner: %w", err)
+	}
+	c.peers = append(c.peers, peer)
+	opts := EtcdOptions{Args: []string{"--initial-cluster-state", "existing"}}
+	learner, err := startEtcdMember(ctx, program, opts, len(c.Members), c.peers)
+	if err != nil {
+		return err
+	}
+	c.Members, c.URL = append(c.Members, learner), c.URL+","+learner.Addr
+	return nil
+}
+
+// api returns a client for member i.
 func (c *EtcdCluster) api(i int) *etcdAPI { return &etcdAPI{scheme: "http", addr: c.Members[i].Addr} }
 
-// Leader is the index of the member that leads, as the members say that answer; it waits until one does.
+// Leader waits until the cluster has a leader, and returns its index.
 func (c *EtcdCluster) Leader(ctx context.Context) (int, error) {
 	ctx, cancel := context.WithTimeout(ctx, startTimeout)
 	defer cancel()
@@ -62,8 +91,8 @@ func (c *EtcdCluster) Leader(ctx context.Context) (int, error) {
 			if m.down() {
 				continue
 			}
-			// A member that leads says so itself; one that was deposed may say so for a moment after a pause, and does
-			// not serve then.
+			// A deposed leader can still claim leadership just after a pause, but is not healthy
+			// then.
 			if s, err := c.api(i).status(ctx); err == nil && s.Leader == s.Header.Member && c.api(i).healthy(ctx) == nil {
 				return i, nil
 			}
@@ -76,13 +105,14 @@ func (c *EtcdCluster) Leader(ctx context.Context) (int, error) {
 	}
 }
 
-// Leads tells whether a member says that it leads. Unlike Leader it makes no member connect to itself.
+// Leads reports whether a member claims to be the leader. Unlike Leader, it makes no member connect
+// to itself.
 func (c *EtcdCluster) Leads(ctx context.Context, i int) (bool, error) {
 	metrics, err := c.api(i).send(ctx, http.MethodGet, "/metrics", nil)
 	return bytes.Contains(metrics, []byte("\netcd_server_is_leader 1\n")), err
 }
 
-// MoveLeader makes another member the leader, and returns when it is.
+// MoveLeader transfers leadership to another member and waits for the transfer.
 func (c *EtcdCluster) MoveLeader(ctx context.Context) error {
 	from, err := c.Leader(ctx)
 	if err != nil {
@@ -119,7 +149,7 @@ func (c *EtcdCluster) Stop() error {
 	return errors.Join(errs...)
 }
 
-// down tells whether the server is killed or paused.
+// down reports whether the server is killed or paused.
 func (s *Server) down() bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -129,17 +159,22 @@ func (s *Server) down() bool {
 	return s.paused || s.stopped || s.current == nil || s.current.ended()
 }
 
-// Etcd is StartEtcd for a test: it stops the server at the test's end, shows its log if the test has failed, and skips
-// the test where etcd is not installed.
+// Etcd is like [Redis], for StartEtcd.
 func Etcd(tb testing.TB, opts EtcdOptions) *Server {
 	tb.Helper()
 	return use(tb, "etcd", func(ctx context.Context) (*Server, error) { return StartEtcd(ctx, opts) })
 }
 
-// EtcdThree is a cluster of three for a test, like Etcd.
+// EtcdThree is like [Etcd], for a cluster of three members.
 func EtcdThree(tb testing.TB) *EtcdCluster {
 	tb.Helper()
-	c, err := StartEtcdCluster(tb.Context(), 3)
+	return EtcdMembers(tb, 3)
+}
+
+// EtcdMembers is EtcdThree for any number of members.
+func EtcdMembers(tb testing.TB, members int) *EtcdCluster {
+	tb.Helper()
+	c, err := StartEtcdCluster(tb.Context(), members)
 	if errors.Is(err, ErrMissing) {
 		Skip(tb, "etcd", err.Error())
 	}
@@ -149,7 +184,7 @@ func EtcdThree(tb testing.TB) *EtcdCluster {
 	tb.Cleanup(func() {
 		for _, m := range c.Members {
 			if tb.Failed() {
-				tb.Logf("the last words of the etcd member at %s:\n%s", m.Addr, m.Log())
+				tb.Logf("log of the etcd member at %s:\n%s", m.Addr, m.Log())
 			}
 		}
 		if err := c.Stop(); err != nil {

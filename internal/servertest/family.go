@@ -10,8 +10,8 @@ import (
 	"syscall"
 )
 
-// signalChildren signals the processes that a server has started, if it is of a kind that does. It waits until all of
-// them have stopped or gone on, because a signal that is on its way is no fault yet.
+// signalChildren signals the server's child processes, if it has any. It waits until all have
+// stopped or continued, because a pending signal is not yet a fault.
 func (p *process) signalChildren(signal syscall.Signal) error {
 	if !p.family {
 		return nil
@@ -38,7 +38,7 @@ func (p *process) signalChildren(signal syscall.Signal) error {
 	}
 }
 
-// children are the states of the server's processes, as ps shows them.
+// children returns the ps state of each of the server's processes.
 func (p *process) children() (map[int]string, error) {
 	out, err := exec.CommandContext(context.Background(), "ps", "-A", "-o", "pid=", "-o", "ppid=", "-o", "state=").Output()
 	if err != nil {

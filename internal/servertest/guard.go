@@ -13,32 +13,32 @@ import (
 	"time"
 )
 
-// guard owns a folder and the processes that work in it, and sees to it that none of them outlives this program,
-// however the program ends. A program cannot clean up after its own SIGKILL, so two shells wait for its end:
+// guard owns a directory and the processes that use it, and removes them however this program exits.
+// A program cannot clean up after its own SIGKILL, so two shells wait for its exit:
 //
-//   - The killer leads a process group in which all the servers run. It reads from a pipe that only this program
-//     holds open, and at its end kills the group, itself included. A group cannot be mistaken for another one as
-//     long as its leader lives, which a remembered process number can.
-//   - The remover reads from a pipe that this program and every server hold open. So it removes the folder as soon
-//     as nobody is left who could write to it, and not before.
+//   - The killer leads the process group of all servers. It reads a pipe that only this program holds
+//     open, and at EOF kills the group, including itself. Unlike a saved process ID, the group's ID
+//     cannot be reused while its leader is alive.
+//   - The remover reads a pipe that this program and every server hold open. It therefore removes the
+//     directory only when no process can write to it.
 //
-// A normal end takes the same way, so that every test run tries it out. The kernel's own parent-death signal would not
-// do: it fires when the thread that forked ends, reaches no grandchildren, and removes no folder.
+// A normal exit takes the same path, so every test run exercises it. The kernel's parent-death signal
+// is not enough: it fires when the forking thread exits, misses grandchildren, and removes no files.
 type guard struct {
 	folder  string
 	killer  *exec.Cmd
 	remover *exec.Cmd
 	alive   *os.File    // held by this program alone
 	inUse   *os.File    // held by this program and by every server
-	account *credential // under which servers run; nil: this program's
+	account *credential // the user to run as; nil for the current user
 }
 
-// When a program dies while its server is paused, the kernel sends SIGHUP to the whole group (it has become an orphan
-// with a stopped member): that must not end the killer before its work is done.
+// If this program dies while a server is paused, the kernel sends SIGHUP to the orphaned process
+// group. The killer must survive that.
 const (
-	// Processes of a server may have left the group, as those of PostgreSQL do. While their parents stand still their
-	// numbers cannot become those of others. The kernel's SIGHUP comes with a SIGCONT, perhaps only now: a parent that goes on
-	// may start others, so look again until there are none. Those whose parent is gone already work in the folder.
+	// Some processes, such as PostgreSQL's, leave the group. Their IDs cannot be reused while their
+	// parents are stopped. But the kernel's SIGHUP comes with a SIGCONT, after which a parent can
+	// fork again, so repeat until none is left. Orphans are found by their working directory.
 	killerScript = `trap "" HUP INT TERM; read -r line
 servers=$(ps -A -o pid= -o pgid= | while read -r pid group; do [ "$group" != $$ ] || [ "$pid" = $$ ] || echo "$pid"; done)
 for pass in 1 2 3 4 5 6 7 8 9; do
@@ -51,7 +51,7 @@ for pass in 1 2 3 4 5 6 7 8 9; do
 done
 kill -s KILL $(ls -l /proc/[0-9]*/cwd 2>/dev/null | sed -n "s|.*/proc/\([0-9]*\)/cwd -> $1/.*|\1|p")
 kill -s KILL 0`
-	// A PostgreSQL that was killed leaves a piece of shared memory behind, of which there can be some thousands on a machine.
+	// A killed PostgreSQL leaks a shared memory segment, and a machine has only a few thousand.
 	dataRemoverScript = `memory=$(sed -n '7s/.* //p' "$1/data/postmaster.pid" 2>/dev/null)
 [ -z "$memory" ] || ipcrm -m "$memory" 2>/dev/null
 rm -rf -- "$1/data"`
@@ -60,8 +60,8 @@ rm -rf -- "$1/data"`
 rm -rf -- "$1"`
 )
 
-// quickFolder is where temporary folders are made: in memory, if there is room. Servers that write to a disk stand still now and then when
-// others write to it too, for seconds on a virtual machine, and locks end meanwhile.
+// quickFolder returns the parent of the temporary directories, in memory if there is room. A busy
+// disk can stall a server for seconds, which makes locks expire.
 func quickFolder() string {
 	const memory, enough = "/dev/shm", 4 << 30
 	if _, chosen := os.LookupEnv("TMPDIR"); chosen || freeBytes(memory) < enough {
@@ -74,7 +74,7 @@ func newGuard(name string) (*guard, error) {
 	if err := checkPlatform(); err != nil {
 		return nil, err
 	}
-	// The remover waits before there is a folder, so that no moment is left in which a folder has no remover.
+	// Start the remover first, so that the directory never exists without one.
 	g := &guard{folder: filepath.Join(quickFolder(), "locker-"+name+"-"+strings.ToLower(rand.Text()[:10]))}
 	var err error
 	if g.remover, g.inUse, err = startShell(removerScript, g.folder); err != nil {
@@ -89,8 +89,9 @@ func newGuard(name string) (*guard, error) {
 	return g, nil
 }
 
-// startShell starts a shell in a process group of its own, so that it misses the Ctrl-C that ends this program, and
-// returns the pipe from which its script reads. The folder is its first argument, also to tell people in ps whose it is.
+// startShell starts a shell in its own process group, where Ctrl-C does not reach it, and returns
+// the pipe that its script reads. The directory is its first argument, which also identifies it in
+// ps.
 func startShell(script, folder string) (*exec.Cmd, *os.File, error) {
 	r, w, err := os.Pipe()
 	if err != nil {
@@ -120,18 +121,18 @@ func (g *guard) start(command []string) (*process, error) {
 	if err := cmd.Start(); err != nil {
 		return nil, err
 	}
-	p := &process{cmd: cmd, done: make(chan struct{}), polite: syscall.SIGTERM}
+	p := &process{cmd: cmd, done: make(chan struct{}), shutdown: syscall.SIGTERM}
 	go func() {
 		defer close(p.done)
-		_ = cmd.Wait() // cmd.ProcessState tells how it ended
+		_ = cmd.Wait() // the result is in cmd.ProcessState
 	}()
 	return p, nil
 }
 
 func (g *guard) logFile() string { return filepath.Join(g.folder, "log") }
 
-// close kills what still runs and removes the folder. The shells are gone when it returns, and a server has ended, but
-// its own waiting goroutine may not have noticed yet.
+// close kills the remaining processes and removes the directory. When it returns, all have exited,
+// but the goroutine that waits for a server may not have noticed yet.
 func (g *guard) close() error {
 	err := g.alive.Close()
 	_ = g.killer.Wait() // it killed itself
@@ -144,11 +145,11 @@ func (g *guard) close() error {
 
 // process is one run of a server.
 type process struct {
-	cmd    *exec.Cmd
-	done   chan struct{}  // closed when it has ended
-	family bool           // it has processes of its own, which stop and die with it
-	polite syscall.Signal // asks it to end
-	stands bool           // it was paused
+	cmd      *exec.Cmd
+	done     chan struct{}  // closed when it has exited
+	family   bool           // it has child processes, which are paused and killed with it
+	shutdown syscall.Signal // the signal for a clean shutdown
+	paused   bool           // it is paused
 }
 
 func (p *process) ended() bool {
@@ -160,10 +161,10 @@ func (p *process) ended() bool {
 	}
 }
 
-// kill ends the process at once and waits until it is gone.
+// kill kills the process and waits until it has exited.
 func (p *process) kill() error {
 	if p.family && !p.ended() {
-		// While it stands still it makes no more of them.
+		// A stopped process cannot fork more children.
 		if err := errors.Join(p.pause(), p.signalChildren(syscall.SIGKILL)); err != nil && !p.ended() {
 			return err
 		}
@@ -175,9 +176,9 @@ func (p *process) kill() error {
 	return nil
 }
 
-// stop lets the process end in its own way. A paused one goes on first.
+// stop shuts the process down cleanly, after resuming it if it is paused.
 func (p *process) stop(ctx context.Context) error {
-	if err := p.cmd.Process.Signal(p.polite); err != nil && !errors.Is(err, os.ErrProcessDone) {
+	if err := p.cmd.Process.Signal(p.shutdown); err != nil && !errors.Is(err, os.ErrProcessDone) {
 		return err
 	}
 	if err := p.resume(); err != nil && !errors.Is(err, os.ErrProcessDone) {
@@ -189,8 +190,8 @@ func (p *process) stop(ctx context.Context) error {
 		select {
 		case <-p.done:
 			return nil
-		case <-again.C: // a Redis that writes its whole data down refuses to end, and forgets that it was told to
-			if err := p.cmd.Process.Signal(p.polite); err != nil && !errors.Is(err, os.ErrProcessDone) {
+		case <-again.C: // Redis ignores a shutdown request while it writes all of its data to disk
+			if err := p.cmd.Process.Signal(p.shutdown); err != nil && !errors.Is(err, os.ErrProcessDone) {
 				return err
 			}
 		case <-ctx.Done():
@@ -199,10 +200,10 @@ func (p *process) stop(ctx context.Context) error {
 	}
 }
 
-// pause returns when the process has stopped, not merely when it has been told to.
+// pause suspends the process and waits until it has stopped.
 func (p *process) pause() error {
-	if p.stands {
-		return nil // the kernel tells of each stop once
+	if p.paused {
+		return nil // the kernel reports each stop only once
 	}
 	if err := p.cmd.Process.Signal(sigStop); err != nil {
 		return err
@@ -210,11 +211,11 @@ func (p *process) pause() error {
 	if err := awaitStop(p.cmd.Process.Pid); err != nil {
 		return err
 	}
-	p.stands = true
+	p.paused = true
 	return p.signalChildren(sigStop)
 }
 
 func (p *process) resume() error {
-	p.stands = false
+	p.paused = false
 	return errors.Join(p.signalChildren(sigCont), p.cmd.Process.Signal(sigCont))
 }

@@ -15,7 +15,7 @@ import (
 	"time"
 )
 
-// childState tells a copy of this test program to bring a server into that state and to wait for its death.
+// childState tells a copy of this test program to put a server in that state and wait to be killed.
 const childState = "LOCKER_SERVERTEST_CHILD"
 
 func child(state string) {
@@ -89,7 +89,7 @@ func TestKilledProgram(t *testing.T) {
 	})
 }
 
-// sharedMemory is what a PostgreSQL has on the machine; empty if there is none.
+// sharedMemory returns the ID of a PostgreSQL's shared memory segment, or "" if there is none.
 func sharedMemory(t *testing.T, tmp string) string {
 	t.Helper()
 	files, err := filepath.Glob(filepath.Join(tmp, "locker-postgres-*", "data", "postmaster.pid"))
@@ -131,7 +131,7 @@ func startChild(t *testing.T, state, tmp string) program {
 	return program{cmd, t, r}
 }
 
-// kill ends the program in the way that leaves it no time for anything.
+// kill kills the program without letting it clean up.
 func (p program) kill() {
 	p.t.Helper()
 	if err := p.Process.Kill(); err != nil {

@@ -83,7 +83,11 @@ func mariaDBArgs(dir string) []string {
 func mariaDBSocket(dir string) string { return filepath.Join(dir, "mariadb.sock") }
 
 func awaitMariaDBGreeting(ctx context.Context, dir string) error {
-	conn, err := new(net.Dialer).DialContext(ctx, "unix", mariaDBSocket(dir))
+	return awaitGreeting(ctx, "unix", mariaDBSocket(dir))
+}
+
+func awaitGreeting(ctx context.Context, network, addr string) error {
+	conn, err := new(net.Dialer).DialContext(ctx, network, addr)
 	if err != nil {
 		return err
 	}

@@ -5,18 +5,18 @@ import (
 	"sync"
 )
 
-// partition keeps account of the members of a group that are cut off from the others.
+// partition tracks which members of a group are partitioned from the others.
 type partition struct {
-	// change cuts a member off, or lets it in again.
+	// change partitions a member, or reconnects it.
 	change func(ctx context.Context, member int, away bool) error
 
 	mu   sync.Mutex
 	away map[int]bool
 }
 
-// set cuts a member off, or lets it in again.
+// set partitions a member, or reconnects it.
 func (p *partition) set(ctx context.Context, member int, s *Server, away bool) error {
-	p.mark(member, true) // also on the way in: nobody may wait for it before it is there
+	p.mark(member, true) // also while reconnecting, so that nothing waits for it too early
 	if err := p.change(ctx, member, away); err != nil {
 		if away {
 			return s.fail("isolate", err)
@@ -36,14 +36,14 @@ func (p *partition) mark(member int, away bool) {
 	p.away[member] = away
 }
 
-// gone tells whether a member is down, or cannot be reached by the others.
+// gone reports whether a member is down or partitioned.
 func (p *partition) gone(member int, s *Server) bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	return p.away[member] || s.down()
 }
 
-// hide makes a Redis listen where nobody looks for it, and ends all its connections; or makes it listen again.
+// hide moves a Redis to an address that nobody uses and closes its connections, or moves it back.
 func (s *Server) hide(ctx context.Context, away bool) error {
 	if !away {
 		_, err := s.ask(ctx, "CONFIG", "SET", "bind", "127.0.0.1")

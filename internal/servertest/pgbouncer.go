@@ -8,11 +8,12 @@ import (
 	"testing"
 )
 
-// StartPgBouncer puts a private PgBouncer in front of a PostgreSQL that StartPostgres has started. The mode is "session", "transaction" or
-// "statement"; more are lines of its own configuration. The caller stops it before the server.
+// StartPgBouncer starts a private PgBouncer in front of a server from StartPostgres. The mode is
+// "session", "transaction" or "statement", and more has extra configuration lines. The caller stops
+// it before the server.
 func StartPgBouncer(ctx context.Context, server *Server, mode string, more ...string) (*Server, error) {
 	const install = "apt-get install pgbouncer, brew install pgbouncer, or your system's package of PgBouncer"
-	program, err := lookPath(install, "pgbouncer", "/usr/sbin/pgbouncer") // Debian keeps it out of the PATH of users
+	program, err := lookPath(install, "pgbouncer", "/usr/sbin/pgbouncer") // Debian installs it outside users' PATH
 	if err != nil {
 		return nil, err
 	}
@@ -44,7 +45,7 @@ func StartPgBouncer(ctx context.Context, server *Server, mode string, more ...st
 	return s, nil
 }
 
-// PgBouncer is StartPgBouncer for a test, as Redis is StartRedis. It counts as a part of PostgreSQL where that is required.
+// PgBouncer is like [Redis], for StartPgBouncer. In LOCKER_TEST_REQUIRE it counts as postgres.
 func PgBouncer(tb testing.TB, server *Server, mode string, more ...string) *Server {
 	tb.Helper()
 	return use(tb, "postgres", func(ctx context.Context) (*Server, error) { return StartPgBouncer(ctx, server, mode, more...) })

@@ -21,16 +21,17 @@ import (
 	"time"
 )
 
-// PostgresOptions asks for more than a plain server. Any of them makes it a private one.
+// PostgresOptions configures a PostgreSQL. Setting any field selects a private server.
 type PostgresOptions struct {
-	Private bool     // even if LOCKER_TEST_POSTGRES is set: the test hurts the server
-	Args    []string // more of the server's own configuration: "-c", "max_connections=3"
-	HBA     string   // who may connect, instead of everybody: the lines of pg_hba.conf
-	TLS     bool     // for those who ask for it (sslmode=require), with a certificate that nobody knows
+	Private bool     // ignore LOCKER_TEST_POSTGRES, because the test injects faults
+	Args    []string // extra arguments, such as "-c", "max_connections=3"
+	HBA     string   // the contents of pg_hba.conf; by default anyone may connect
+	TLS     bool     // offer TLS with a self-signed certificate, for sslmode=require
 }
 
-// StartPostgres returns the server named by LOCKER_TEST_POSTGRES if that is set and the options are zero, else a private
-// PostgreSQL. The caller stops it. Its superuser is postgres, without a password.
+// StartPostgres returns the server named by LOCKER_TEST_POSTGRES if that is set and the options are
+// zero. Otherwise it starts a private PostgreSQL, whose superuser is postgres, without a password.
+// The caller stops it.
 func StartPostgres(ctx context.Context, opts PostgresOptions) (*Server, error) {
 	private := opts.Private || len(opts.Args) > 0 || opts.HBA != "" || opts.TLS
 	if given := os.Getenv("LOCKER_TEST_POSTGRES"); given != "" && !private {
@@ -68,10 +69,10 @@ func StartPostgres(ctx context.Context, opts PostgresOptions) (*Server, error) {
 			}
 			return append([]string{filepath.Join(filepath.Dir(initdb), "postgres")}, postgresArgs(folder, port, opts)...), nil
 		},
-		ready:   readyAtSocket,
-		account: account,
-		family:  true,
-		polite:  syscall.SIGINT, // SIGTERM would wait for the clients
+		ready:    readyAtSocket,
+		account:  account,
+		family:   true,
+		shutdown: syscall.SIGINT, // SIGTERM would wait for the clients
 	})
 	if err != nil {
 		return nil, err
@@ -80,7 +81,7 @@ func StartPostgres(ctx context.Context, opts PostgresOptions) (*Server, error) {
 	return s, nil
 }
 
-// giveCertificate puts a new one where the server looks for it.
+// giveCertificate writes a new certificate to the data directory.
 func giveCertificate(data string, account *credential) error {
 	c, err := newCertificate()
 	if err != nil {
@@ -100,8 +101,8 @@ func giveCertificate(data string, account *credential) error {
 	return nil
 }
 
-// template has a data folder that initdb has made. That takes it a second of processor time, so servers get copies. It is there until
-// this program ends.
+// template is a data directory from initdb, which lasts until this program exits. Servers get
+// copies, because initdb takes a second of CPU time.
 var template = sync.OnceValues(func() (*guard, error) {
 	initdb, err := lookPostgres("initdb")
 	if err != nil {
@@ -143,9 +144,10 @@ func runAs(ctx context.Context, account *credential, folder, program string, arg
 	return cmd.CombinedOutput()
 }
 
-// StartStandby starts a server that follows another, which StartPostgres has started. The caller stops it before that one.
+// StartStandby starts a standby of a server from StartPostgres. The caller stops it before the
+// primary.
 func StartStandby(ctx context.Context, primary *Server) (*Server, error) {
-	initdb, err := lookPostgres("initdb") // beside it is the same server as the primary's
+	initdb, err := lookPostgres("initdb") // its directory has the same server program as the primary's
 	if err != nil {
 		return nil, err
 	}
@@ -165,16 +167,16 @@ func StartStandby(ctx context.Context, primary *Server) (*Server, error) {
 			if err != nil {
 				return nil, fmt.Errorf("pg_basebackup: %w\n%s", err, out)
 			}
-			// The server wants its data for itself.
+			// PostgreSQL refuses a data directory that other users can access.
 			if err := os.Chmod(filepath.Join(folder, "data"), 0o700); err != nil {
 				return nil, err
 			}
 			return append([]string{filepath.Join(filepath.Dir(initdb), "postgres")}, postgresArgs(folder, port, PostgresOptions{})...), nil
 		},
-		ready:   readyAtSocket,
-		account: account,
-		family:  true,
-		polite:  syscall.SIGINT,
+		ready:    readyAtSocket,
+		account:  account,
+		family:   true,
+		shutdown: syscall.SIGINT,
 	})
 	if err != nil {
 		return nil, err
@@ -183,7 +185,7 @@ func StartStandby(ctx context.Context, primary *Server) (*Server, error) {
 	return s, nil
 }
 
-// locate notes where a server of PostgreSQL's protocol is.
+// locate sets the addresses of a server that uses PostgreSQL's protocol.
 func (s *Server) locate() {
 	s.URL = "postgres://postgres@" + s.Addr + "/postgres?sslmode=disable"
 	s.Socket = filepath.Join(s.guard.folder, ".s.PGSQL."+strconv.Itoa(s.port))
@@ -195,15 +197,15 @@ func postgresArgs(folder string, port int, opts PostgresOptions) []string {
 		"-c", "listen_addresses=127.0.0.1",
 		"-c", "max_connections=500", // a test opens many clients
 		"-c", "shared_buffers=32MB",
-		"-c", "dynamic_shared_memory_type=mmap", // in the folder, and so gone with it
-		// What is committed is handed to the kernel, so a killed server comes back with it. To wait for the disk as well
-		// would only help against a crash of the whole machine.
+		"-c", "dynamic_shared_memory_type=mmap", // in the data directory, so that it is removed with it
+		// Commits reach the kernel, so they survive a killed server without an fsync.
 		"-c", "fsync=off",
 	}
 	return append(args, opts.Args...)
 }
 
-// lookPostgres finds one of PostgreSQL's programs. Debian keeps those of the server out of PATH, in a folder for each version.
+// lookPostgres finds a PostgreSQL program. Debian installs the server's programs outside PATH, in a
+// directory for each version.
 func lookPostgres(program string) (string, error) {
 	const install = "apt-get install postgresql, brew install postgresql, or your system's package of PostgreSQL 14 or later"
 	path, err := lookPath(install, program)
@@ -215,13 +217,14 @@ func lookPostgres(program string) (string, error) {
 		return "", err
 	}
 	version := func(path string) int {
-		n, _ := strconv.Atoi(strings.Split(path, "/")[4]) // one that is no number is the last choice
+		n, _ := strconv.Atoi(strings.Split(path, "/")[4]) // a name that is not a number sorts last
 		return n
 	}
 	return slices.MaxFunc(found, func(a, b string) int { return version(a) - version(b) }), nil
 }
 
-// unprivileged is the account for PostgreSQL and PgBouncer, which refuse to be run by root; nil if this program is not.
+// unprivileged returns the user for PostgreSQL and PgBouncer, which refuse to run as root. It
+// returns nil if this program is not root.
 func unprivileged() (*credential, error) {
 	if os.Geteuid() != 0 {
 		return nil, nil //nolint:nilnil // as documented
@@ -238,7 +241,7 @@ func unprivileged() (*credential, error) {
 	return &credential{Uid: uint32(uid), Gid: uint32(gid)}, nil
 }
 
-// readyAtSocket answers nil once somebody serves clients at the only socket in a server's folder.
+// readyAtSocket returns nil if a server is ready at the only socket in its directory.
 func readyAtSocket(ctx context.Context, folder string) error {
 	sockets, err := filepath.Glob(filepath.Join(folder, ".s.PGSQL.*[0-9]"))
 	if err != nil || len(sockets) != 1 {
@@ -247,8 +250,8 @@ func readyAtSocket(ctx context.Context, folder string) error {
 	return pingPostgres(ctx, "unix", sockets[0])
 }
 
-// pingPostgres logs in, for a process over the unix socket in the server's own folder: whoever answers there is the server that was
-// started, and has its port open too, because it opens that before.
+// pingPostgres logs in. For a local process, use the Unix socket in its directory: only that server
+// can reply there, and it opens its TCP port first.
 func pingPostgres(ctx context.Context, network, addr string) error {
 	conn, err := new(net.Dialer).DialContext(ctx, network, addr)
 	if err != nil {
@@ -276,7 +279,8 @@ func pingPostgres(ctx context.Context, network, addr string) error {
 		}
 		switch head[0] {
 		case 'E':
-			// It starts up, shuts down or recovers. Any other refusal is that of a server that works as it was told to.
+			// The server is starting, stopping or recovering. Any other error comes from a running
+			// server's configuration.
 			if bytes.Contains(body, []byte("C57P03\x00")) {
 				return errors.New(string(bytes.ReplaceAll(body, []byte{0}, []byte(" "))))
 			}
@@ -288,12 +292,13 @@ func pingPostgres(ctx context.Context, network, addr string) error {
 	}
 }
 
-// givenPostgres finds out whether anybody is there, so that a wrong address fails at once and in clear words.
+// givenPostgres connects to an external server, so that a wrong address fails early with a clear
+// error.
 func givenPostgres(ctx context.Context, rawURL string) (*Server, error) {
 	const name = "servertest: LOCKER_TEST_POSTGRES"
 	u, err := url.Parse(rawURL)
 	if err != nil || u.Host == "" || u.Scheme != "postgres" && u.Scheme != "postgresql" {
-		return nil, errors.New(name + " is no URL of the form postgres://[user:password@]host:port/database")
+		return nil, errors.New(name + " is not a URL of the form postgres://[user:password@]host:port/database")
 	}
 	addr := u.Host
 	if u.Port() == "" {

@@ -11,7 +11,7 @@ import (
 	"time"
 )
 
-// psql asks a server, and returns what it prints.
+// psql runs a query and returns its output.
 func psql(t *testing.T, s *Server, sql string) string {
 	t.Helper()
 	program, err := lookPostgres("psql")
@@ -60,7 +60,7 @@ func TestPostgresFaults(t *testing.T) {
 	}
 }
 
-// TestPostgresPause asks on a connection that was open before: its process must stand still too.
+// TestPostgresPause queries on an existing connection, whose server process must be paused too.
 func TestPostgresPause(t *testing.T) {
 	t.Parallel()
 	s := Postgres(t, PostgresOptions{Private: true})

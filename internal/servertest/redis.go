@@ -14,16 +14,16 @@ import (
 	"time"
 )
 
-// RedisOptions asks for more than a plain server. Any of them makes it a private one.
+// RedisOptions configures a Redis. Setting any field selects a private server.
 type RedisOptions struct {
-	Private  bool     // even if LOCKER_TEST_REDIS is set: the test hurts the server
-	Password string   // clients must give it
-	TLS      bool     // clients must speak TLS
-	Args     []string // more of the server's own configuration: "--maxmemory", "1mb"
+	Private  bool     // ignore LOCKER_TEST_REDIS, because the test injects faults
+	Password string   // require this password
+	TLS      bool     // require TLS
+	Args     []string // extra arguments, such as "--maxmemory", "1mb"
 }
 
-// StartRedis returns the server named by LOCKER_TEST_REDIS if that is set and the options are zero, else a private
-// Redis or Valkey. The caller stops it.
+// StartRedis returns the server named by LOCKER_TEST_REDIS if that is set and the options are zero.
+// Otherwise it starts a private Redis or Valkey. The caller stops it.
 func StartRedis(ctx context.Context, opts RedisOptions) (*Server, error) {
 	private := opts.Private || opts.Password != "" || opts.TLS || len(opts.Args) > 0
 	if given := os.Getenv("LOCKER_TEST_REDIS"); given != "" && !private {
@@ -78,8 +78,8 @@ func redisArgs(folder string, port int, opts RedisOptions) []string {
 		"--unixsocket", redisSocket(folder),
 		"--dir", filepath.Join(folder, "data"),
 		"--save", "",
-		// Every write is handed to the kernel before it is answered, so a killed server comes back with all that it
-		// has answered. To wait for the disk as well would only help against a crash of the whole machine.
+		// Writes reach the kernel before the reply, so they survive a killed server without an
+		// fsync.
 		"--appendonly", "yes",
 		"--appendfsync", "no",
 	}
@@ -95,11 +95,12 @@ func redisArgs(folder string, port int, opts RedisOptions) []string {
 	return append(args, opts.Args...)
 }
 
-// pingRedis asks, for a process over the unix socket in the server's own folder: whoever answers there is the server that was started,
-// and has all its other ports open, because it opens them before and ends if it cannot.
+// pingRedis checks that a server is ready. For a local process, use the Unix socket in its
+// directory: only that server can reply there, and it opens its other ports first or exits.
 func pingRedis(ctx context.Context, network, addr, password string) error {
 	_, err := askRedis(ctx, network, addr, password, []string{"PING"})
-	// Other errors are those of a server that works as it was told to, for example as a replica without its primary.
+	// Other errors come from a running server's configuration, such as a replica without its
+	// primary.
 	var refusal redisError
 	if errors.As(err, &refusal) && !strings.HasPrefix(refusal.Error(), "LOADING") {
 		return nil
@@ -107,12 +108,12 @@ func pingRedis(ctx context.Context, network, addr, password string) error {
 	return err
 }
 
-// givenRedis finds out whether anybody is there, so that a wrong address fails at once and in clear words.
+// givenRedis connects to an external server, so that a wrong address fails early with a clear error.
 func givenRedis(ctx context.Context, rawURL string) (*Server, error) {
 	const name = "servertest: LOCKER_TEST_REDIS"
 	u, err := url.Parse(rawURL)
 	if err != nil || u.Host == "" || u.Scheme != "redis" && u.Scheme != "rediss" {
-		return nil, errors.New(name + " is no URL of the form redis://[user:password@]host:port[/database]")
+		return nil, errors.New(name + " is not a URL of the form redis://[user:password@]host:port[/database]")
 	}
 	addr := u.Host
 	if u.Port() == "" {

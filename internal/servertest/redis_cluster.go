@@ -17,29 +17,30 @@ import (
 // RedisCluster is a Redis Cluster: three primaries, each with a third of the slots and a replica.
 type RedisCluster struct {
 	Members []*Server
-	URL     string // what locker.Open takes
+	URL     string // for locker.Open
 
-	ids      []string // the names that the members have for each other
-	password string
-	bus      *bus  // nil where the members are run elsewhere
-	doors    []int // by which the members find each other, where there is a bus
-	part     partition
+	ids        []string // the members' node IDs
+	password   string
+	bus        *bus  // nil if the members are remote
+	proxyPorts []int // the members' proxy ports, if there is a bus
+	part       partition
 
 	mu      sync.Mutex
-	elected map[int]time.Time // when Failover had a member elected
+	elected map[int]time.Time // when Failover last promoted each member
 }
 
 const (
 	clusterPrimaries = 3
-	// clusterNodeTimeout is how long a member may be silent, in milliseconds: a busy machine may keep it waiting.
+	// clusterNodeTimeout is how long a member may be silent, in milliseconds. It allows for a busy
+	// machine.
 	clusterNodeTimeout = 2000
 	slotsOfCluster     = 16384
 )
 
-// ClusterOptions asks for more than a plain cluster.
+// ClusterOptions configures a Redis Cluster.
 type ClusterOptions struct {
-	Password string // clients must give it
-	TLS      bool   // all speak it, with one certificate
+	Password string // require this password
+	TLS      bool   // require TLS; all members share one certificate
 }
 
 // StartRedisCluster starts a private cluster. The caller stops it.
@@ -55,7 +56,7 @@ func StartRedisCluster(ctx context.Context, opts ClusterOptions) (*RedisCluster,
 	}
 	password := opts.Password
 	c := &RedisCluster{
-		Members: make([]*Server, 2*clusterPrimaries), ids: make([]string, 2*clusterPrimaries), doors: make([]int, 2*clusterPrimaries),
+		Members: make([]*Server, 2*clusterPrimaries), ids: make([]string, 2*clusterPrimaries), proxyPorts: make([]int, 2*clusterPrimaries),
 		password: password, bus: newBus(), elected: make(map[int]time.Time),
 	}
 	c.part.change = func(ctx context.Context, member int, away bool) error {
@@ -71,12 +72,12 @@ func StartRedisCluster(ctx context.Context, opts ClusterOptions) (*RedisCluster,
 			for try := 1; ; try++ {
 				var port int
 				if port, err = FreePort(ctx); err == nil {
-					c.doors[i], err = c.bus.door(ctx, i, port)
+					c.proxyPorts[i], err = c.bus.listen(ctx, i, port)
 				}
 				if err == nil {
-					c.Members[i], err = startConfigured(ctx, program, password, cert, clusterConfig(password, port, i, c.doors[i]))
+					c.Members[i], err = startConfigured(ctx, program, password, cert, clusterConfig(password, port, i, c.proxyPorts[i]))
 				}
-				// Between the choice of the port and the server's own listening somebody else may have taken it.
+				// Another process may have taken the port before the server could listen on it.
 				if err == nil || isFree(ctx, port) || try == tries {
 					break
 				}
@@ -104,33 +105,33 @@ func StartRedisCluster(ctx context.Context, opts ClusterOptions) (*RedisCluster,
 	return c, nil
 }
 
-// NewRedisCluster makes a cluster of six servers that run elsewhere with the configuration that [ClusterMemberConfig] tells, and waits
-// until it is complete. part cuts a member off from the others, or lets it in again.
+// NewRedisCluster joins six remote servers that use [ClusterMemberConfig], and waits until the
+// cluster is complete. The function part partitions a member, or reconnects it.
 func NewRedisCluster(ctx context.Context, members []*Server, part func(ctx context.Context, member int, away bool) error) (*RedisCluster, error) {
 	c := &RedisCluster{Members: members, ids: make([]string, len(members)), part: partition{change: part}, elected: make(map[int]time.Time)}
 	c.URL = "redis+cluster://" + strings.Join(addrsOf(members[:clusterPrimaries]), ",")
 	return c, c.join(ctx)
 }
 
-// ClusterMemberConfig is that of a member without a password, which keeps in the folder what it knows of the others, also when it
-// loses its data.
+// ClusterMemberConfig returns the configuration of a member without a password. The member keeps its
+// cluster state in folder, where it survives a loss of data.
 func ClusterMemberConfig(folder string) string {
 	return memberConfig("", "")("") + fmt.Sprintf("cluster-enabled yes\ncluster-config-file %s\ncluster-node-timeout %d\n"+
 		"cluster-replica-validity-factor 0\ncluster-allow-replica-migration no\n", path.Join(folder, "nodes.conf"), clusterNodeTimeout)
 }
 
-func clusterConfig(password string, port, member, door int) func(folder string) string {
+func clusterConfig(password string, port, member, proxyPort int) func(folder string) string {
 	auth := ""
 	if password != "" {
 		auth = "masterauth \"" + password + "\"\n"
 	}
 	return func(folder string) string {
 		return ClusterMemberConfig(folder) + auth + fmt.Sprintf("cluster-port %d\ncluster-announce-ip 127.0.0.1\ncluster-announce-bus-port %d\n"+
-			"bind-source-addr %s\nprotected-mode no\n", port, door, comesFrom(member))
+			"bind-source-addr %s\nprotected-mode no\n", port, proxyPort, sourceAddr(member))
 	}
 }
 
-// join makes a cluster of the members.
+// join forms a cluster from the members.
 func (c *RedisCluster) join(ctx context.Context) error {
 	share := slotsOfCluster / clusterPrimaries
 	for i, m := range c.Members {
@@ -158,7 +159,7 @@ func (c *RedisCluster) join(ctx context.Context) error {
 			host, port, _ := net.SplitHostPort(other.known())
 			command := []string{"CLUSTER", "MEET", host, port}
 			if c.bus != nil {
-				command = append(command, strconv.Itoa(c.doors[j]))
+				command = append(command, strconv.Itoa(c.proxyPorts[j]))
 			}
 			if _, err := m.ask(ctx, command...); err != nil {
 				return m.fail("join", err)
@@ -177,8 +178,8 @@ func (c *RedisCluster) join(ctx context.Context) error {
 	return c.Complete(ctx)
 }
 
-// Complete waits until all members that are up say that the cluster works, and every one of them is a primary with slots or
-// a replica that has what its primary has.
+// Complete waits until every running member reports a healthy cluster, and is either a primary with
+// slots or an up-to-date replica.
 func (c *RedisCluster) Complete(ctx context.Context) error {
 	return eventually(ctx, "the cluster is complete", func(ctx context.Context) error {
 		for i, m := range c.Members {
@@ -205,7 +206,7 @@ func (c *RedisCluster) Complete(ctx context.Context) error {
 				return err
 			}
 		}
-		for slot := range clusterPrimaries { // all agree on who leads
+		for slot := range clusterPrimaries { // all members agree on the primaries
 			if _, err := c.owner(ctx, slot*slotsOfCluster/clusterPrimaries); err != nil {
 				return err
 			}
@@ -214,7 +215,7 @@ func (c *RedisCluster) Complete(ctx context.Context) error {
 	})
 }
 
-// Owner is the index of the member that has a slot, as all members say that are up; it waits until they agree.
+// Owner waits until all running members agree on a slot's primary, and returns its index.
 func (c *RedisCluster) Owner(ctx context.Context, slot int) (owner int, err error) {
 	err = eventually(ctx, "all members agree who has a slot", func(ctx context.Context) (err error) {
 		owner, err = c.owner(ctx, slot)
@@ -251,18 +252,18 @@ func (c *RedisCluster) owner(ctx context.Context, slot int) (int, error) {
 	return owner, nil
 }
 
-// Isolate takes a member away from all others. It notices when it has not heard of them for a while. One that [StartRedisCluster]
-// has started is taken away from all clients, too, but for those that use its unix socket.
+// Isolate partitions a member from the others, which it notices after the node timeout. A member
+// from [StartRedisCluster] also loses its clients, except on its Unix socket.
 func (c *RedisCluster) Isolate(ctx context.Context, member int) error {
 	return c.part.set(ctx, member, c.Members[member], true)
 }
 
-// Rejoin ends an isolation.
+// Rejoin undoes Isolate.
 func (c *RedisCluster) Rejoin(ctx context.Context, member int) error {
 	return c.part.set(ctx, member, c.Members[member], false)
 }
 
-// Replica is the index of a member that is up and has a copy of what another one has.
+// Replica returns the index of a running replica of a member.
 func (c *RedisCluster) Replica(ctx context.Context, of int) (int, error) {
 	for i, m := range c.Members {
 		if c.part.gone(i, m) {
@@ -279,7 +280,7 @@ func (c *RedisCluster) Replica(ctx context.Context, of int) (int, error) {
 	return 0, fmt.Errorf("servertest: member %d has no replica", of)
 }
 
-// Failover makes the replica of a member the primary in its place, in good order, and returns when it is.
+// Failover promotes a member's replica gracefully, and waits until it is the primary.
 func (c *RedisCluster) Failover(ctx context.Context, of int) error {
 	if err := c.Complete(ctx); err != nil {
 		return err
@@ -297,7 +298,7 @@ func (c *RedisCluster) Failover(ctx context.Context, of int) error {
 	return eventually(ctx, "a replica has taken over", func(ctx context.Context) error {
 		info, err := c.Members[to].ask(ctx, "INFO", "replication")
 		if err == nil && infoField(info, "role") != "master" {
-			err = errors.New("it has not")
+			err = errors.New("it is not the primary yet")
 		}
 		if err == nil {
 			err = c.Complete(ctx)
@@ -306,8 +307,9 @@ func (c *RedisCluster) Failover(ctx context.Context, of int) error {
 	})
 }
 
-// rested waits until a member stands for election again: it does not within four times the node timeout, and when it is asked to
-// meanwhile its primary keeps all clients waiting for the rest of that time (auth_retry_time in Redis' cluster_legacy.c).
+// rested waits until a member can be elected again, four node timeouts after its last election.
+// During an earlier failover, its primary would pause all clients for the rest of that time
+// (auth_retry_time in Redis's cluster_legacy.c).
 func (c *RedisCluster) rested(ctx context.Context, member int) error {
 	const rest = 4*clusterNodeTimeout*time.Millisecond + 200*time.Millisecond
 	c.mu.Lock()
@@ -326,7 +328,7 @@ func (c *RedisCluster) rested(ctx context.Context, member int) error {
 	return nil
 }
 
-// SlotOf is the slot of a key.
+// SlotOf returns a key's slot.
 func (c *RedisCluster) SlotOf(ctx context.Context, key string) (int, error) {
 	slot, err := c.Members[0].ask(ctx, "CLUSTER", "KEYSLOT", key)
 	if err != nil {
@@ -335,14 +337,14 @@ func (c *RedisCluster) SlotOf(ctx context.Context, key string) (int, error) {
 	return int(slot.(int64)), nil
 }
 
-// Resharding is a slot on its way from one primary to another.
+// Resharding is a slot migration in progress.
 type Resharding struct {
 	cluster  *RedisCluster
 	slot     string
 	from, to int
 }
 
-// Reshard opens a slot for being moved: the server that has it answers ASK for keys that are not there, from now on.
+// Reshard starts to migrate a slot. Its primary then replies ASK for keys that it does not have.
 func (c *RedisCluster) Reshard(ctx context.Context, slot, to int) (*Resharding, error) {
 	from, err := c.Owner(ctx, slot)
 	if err != nil {
@@ -358,7 +360,7 @@ func (c *RedisCluster) Reshard(ctx context.Context, slot, to int) (*Resharding, 
 	return r, nil
 }
 
-// Move moves some keys of the slot, or all that there are.
+// Move migrates the given keys, or all keys of the slot if none is given.
 func (r *Resharding) Move(ctx context.Context, keys ...string) error {
 	from, to := r.cluster.Members[r.from], r.cluster.Members[r.to]
 	if len(keys) == 0 {
@@ -373,7 +375,7 @@ func (r *Resharding) Move(ctx context.Context, keys ...string) error {
 	if len(keys) == 0 {
 		return nil
 	}
-	// Without REPLACE, as operators do it: a key that is on both sides is an error.
+	// Like an operator, omit REPLACE, so that a key that exists on both sides is an error.
 	host, port, _ := net.SplitHostPort(to.known())
 	command := []string{"MIGRATE", host, port, "", "0", "5000"}
 	if r.cluster.password != "" {
@@ -385,7 +387,8 @@ func (r *Resharding) Move(ctx context.Context, keys ...string) error {
 	return nil
 }
 
-// Finish moves what is left, and gives the slot to its new owner: the old one answers MOVED then.
+// Finish migrates the remaining keys and assigns the slot to its new primary. The old one then
+// replies MOVED.
 func (r *Resharding) Finish(ctx context.Context) error {
 	for {
 		if err := r.Move(ctx); err != nil {
@@ -407,7 +410,7 @@ func (r *Resharding) Finish(ctx context.Context) error {
 	return nil
 }
 
-// Each does the same to all members, at the same time.
+// Each calls do for all members concurrently.
 func (c *RedisCluster) Each(do func(*Server) error) error {
 	return (&RedisGroup{Members: c.Members}).Each(do)
 }
@@ -421,7 +424,7 @@ func (c *RedisCluster) Stop() error {
 	return err
 }
 
-// Cluster is a Redis Cluster for a test, as Redis is one server.
+// Cluster is like [Redis], for StartRedisCluster.
 func Cluster(tb testing.TB, opts ClusterOptions) *RedisCluster {
 	tb.Helper()
 	var c *RedisCluster

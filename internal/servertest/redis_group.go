@@ -8,13 +8,13 @@ import (
 	"testing"
 )
 
-// RedisGroup is several Redis servers.
+// RedisGroup is a set of Redis servers.
 type RedisGroup struct {
 	Members []*Server
-	URL     string // what locker.Open takes
+	URL     string // for locker.Open
 }
 
-// StartRedisGroup starts private servers that know nothing of each other. The caller stops them.
+// StartRedisGroup starts independent private servers. The caller stops them.
 func StartRedisGroup(ctx context.Context, members int, args ...string) (*RedisGroup, error) {
 	g := &RedisGroup{Members: make([]*Server, members)}
 	errs := make([]error, members)
@@ -34,7 +34,7 @@ func StartRedisGroup(ctx context.Context, members int, args ...string) (*RedisGr
 	return g, nil
 }
 
-// Each does the same to all members, at the same time.
+// Each calls do for all members concurrently.
 func (g *RedisGroup) Each(do func(*Server) error) error {
 	errs := make([]error, len(g.Members))
 	var all sync.WaitGroup
@@ -56,7 +56,7 @@ func (g *RedisGroup) Stop() error {
 	return errors.Join(errs...)
 }
 
-// RedisServers is a group of independent servers for a test, as Redis is one.
+// RedisServers is like [Redis], for StartRedisGroup.
 func RedisServers(tb testing.TB, members int, args ...string) *RedisGroup {
 	tb.Helper()
 	return useGroup(tb, func(ctx context.Context) (*RedisGroup, error) { return StartRedisGroup(ctx, members, args...) })
@@ -74,7 +74,7 @@ func useGroup(tb testing.TB, start func(context.Context) (*RedisGroup, error)) *
 	tb.Cleanup(func() {
 		for _, m := range g.Members {
 			if tb.Failed() {
-				tb.Logf("the last words of the redis server at %s:\n%s", m.Addr, m.Log())
+				tb.Logf("log of the redis server at %s:\n%s", m.Addr, m.Log())
 			}
 		}
 		if err := g.Stop(); err != nil {

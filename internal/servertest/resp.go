@@ -12,26 +12,27 @@ import (
 	"time"
 )
 
-// redisConn speaks enough of Redis' protocol to control servers.
+// redisConn implements enough of the Redis protocol to control servers.
 type redisConn struct {
 	conn    net.Conn
 	replies *bufio.Reader
 }
 
-// redisError is what a server has answered instead of a result.
+// redisError is an error reply.
 type redisError string
 
 func (e redisError) Error() string { return string(e) }
 
-// askRedis sends commands over one connection, after a password if that is not empty, and answers the reply to the last one. The
-// network is "tcp" or "unix". The reply is a string, an int64, a []any of these, or nil.
+// askRedis sends commands on one connection, after the password if there is one, and returns the
+// last reply. The network is "tcp" or "unix". A reply is a string, an int64, a []any of these, or
+// nil.
 func askRedis(ctx context.Context, network, addr, password string, commands ...[]string) (reply any, err error) {
 	conn, err := new(net.Dialer).DialContext(ctx, network, addr)
 	if err != nil {
 		return nil, err
 	}
 	defer conn.Close()
-	// A server that stands still must not hold up the whole test.
+	// A paused server must not block the whole test.
 	if err := conn.SetDeadline(time.Now().Add(5 * time.Second)); err != nil {
 		return nil, err
 	}
@@ -78,7 +79,7 @@ func (c redisConn) reply() (any, error) {
 	n, err := strconv.ParseInt(text, 10, 64)
 	switch {
 	case err != nil:
-		return nil, fmt.Errorf("the reply %q makes no sense", line)
+		return nil, fmt.Errorf("malformed reply %q", line)
 	case kind == ':':
 		return n, nil
 	case n < 0:
@@ -96,10 +97,10 @@ func (c redisConn) reply() (any, error) {
 		}
 		return list, nil
 	}
-	return nil, fmt.Errorf("the reply %q makes no sense", line)
+	return nil, fmt.Errorf("malformed reply %q", line)
 }
 
-// fields reads a reply that is a list of names and values.
+// fields parses a reply that alternates names and values.
 func fields(reply any) map[string]string {
 	list, _ := reply.([]any)
 	found := make(map[string]string)

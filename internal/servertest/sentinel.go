@@ -16,34 +16,34 @@ import (
 	"time"
 )
 
-// SentinelGroup is a Redis primary with its replicas, and the Sentinels that watch them and choose another primary when it fails.
+// SentinelGroup is a Redis primary with its replicas and the Sentinels that monitor them.
 type SentinelGroup struct {
 	Members   []*Server // one of them is the primary
 	Sentinels []*Server
-	URL       string // what locker.Open takes
+	URL       string // for locker.Open
 
 	part partition
 }
 
-// SentinelOptions asks for more than a plain group.
+// SentinelOptions configures a SentinelGroup.
 type SentinelOptions struct {
-	Password         string // clients of Redis must give it
-	SentinelPassword string // clients of the Sentinels must give it
-	TLS              bool   // all speak it, with one certificate
+	Password         string // the members' password
+	SentinelPassword string // the Sentinels' password
+	TLS              bool   // require TLS; all servers share one certificate
 }
 
-// SentinelName is what the Sentinels call the primary.
+// SentinelName is the name under which the Sentinels monitor the primary.
 const SentinelName = "primary"
 
-// sentinelTimes make Sentinels quick: by default they look at a server every ten seconds, and stand still for half a minute
-// after they were stopped for a while. They are not told to fail over sooner than a busy machine may keep a server waiting.
+// sentinelTimes shortens the Sentinels' timers. By default they poll a server every ten seconds, and
+// do nothing for half a minute after a pause. The failure timeout still allows for a busy machine.
 var sentinelTimes = []string{
 	"info-period", "300", "ask-period", "100", "ping-period", "500", "min-link-reconnect-period", "100", "tilt-period", "100",
 }
 
 const (
 	sentinelDownAfter = 2500 // in milliseconds
-	sentinelFailover  = 2000 // the time for one failover: after one that came to nothing, twice as long passes until the next
+	sentinelFailover  = 2000 // the failover timeout; a failed attempt is repeated after twice this time
 )
 
 // StartSentinelGroup starts a primary with two replicas, and three Sentinels. The caller stops them.
@@ -97,8 +97,8 @@ func StartSentinelGroup(ctx context.Context, opts SentinelOptions) (*SentinelGro
 	return g, nil
 }
 
-// NewSentinelGroup makes a group of servers that run elsewhere, with the configurations that [SentinelMemberConfig] and
-// [SentinelConfig] tell, and waits until it is complete. part cuts a member off from the others, or lets it in again.
+// NewSentinelGroup joins remote servers that use [SentinelMemberConfig] and [SentinelConfig], and
+// waits until the group is complete. The function part partitions a member, or reconnects it.
 func NewSentinelGroup(ctx context.Context, members, sentinels []*Server, part func(ctx context.Context, member int, away bool) error) (*SentinelGroup, error) {
 	g := &SentinelGroup{Members: members, Sentinels: sentinels, part: partition{change: part}}
 	g.URL = "redis+sentinel://" + strings.Join(addrsOf(sentinels), ",") + "/" + SentinelName
@@ -113,10 +113,10 @@ func addrsOf(servers []*Server) []string {
 	return addrs
 }
 
-// startConfigured starts a Redis or a Sentinel with a configuration that it may rewrite, as both do when a primary changes, and
-// finds again when it comes back, even without its data. With a certificate it speaks nothing but TLS.
+// startConfigured starts a Redis or Sentinel with a configuration file, which it rewrites after a
+// failover and which survives a loss of data. With a certificate, it accepts only TLS.
 func startConfigured(ctx context.Context, program, password string, cert *certificate, config func(folder string) string, args ...string) (*Server, error) {
-	k := kind{name: "redis", family: true} // one that copies its data to others, or gets theirs, has a process of its own for it
+	k := kind{name: "redis", family: true} // it forks during replication
 	k.prepare = func(folder string, port int) ([]string, error) {
 		file := filepath.Join(folder, "redis.conf")
 		command := append([]string{program, file}, args...)
@@ -156,7 +156,8 @@ func startConfigured(ctx context.Context, program, password string, cert *certif
 	return s, nil
 }
 
-// sentinelServes answers nil once a Sentinel serves, and makes it quick, which it forgets when it ends.
+// sentinelServes returns nil if a Sentinel is ready. It also sets sentinelTimes, which a restart
+// resets.
 func sentinelServes(ctx context.Context, network, addr, password string) error {
 	err := pingRedis(ctx, network, addr, password)
 	if err == nil {
@@ -165,13 +166,14 @@ func sentinelServes(ctx context.Context, network, addr, password string) error {
 	return err
 }
 
-// SentinelMemberConfig is that of a primary without a password, or of a replica of the one at host:port.
+// SentinelMemberConfig returns the configuration of a replica of primary, or of a primary if that is
+// empty. It sets no password.
 func SentinelMemberConfig(primary string) string { return memberConfig("", primary)("") }
 
-// SentinelConfig is that of a Sentinel without a password, for the primary at host:port.
+// SentinelConfig returns the configuration of a Sentinel that monitors primary. It sets no password.
 func SentinelConfig(primary string) string { return sentinelConfig(SentinelOptions{}, primary)("") }
 
-// memberConfig is that of a primary, or of the replica of one.
+// memberConfig returns the configuration of a primary or a replica.
 func memberConfig(password, primary string) func(folder string) string {
 	return func(string) string {
 		config := "save \"\"\nappendonly yes\nappendfsync no\n" + quickReplication
@@ -185,7 +187,7 @@ func memberConfig(password, primary string) func(folder string) string {
 	}
 }
 
-// Without a time-out a primary that is told to end does so, whatever its replicas have heard.
+// With a timeout of 0, a primary shuts down without waiting for its replicas.
 const quickReplication = "shutdown-timeout 0\nrepl-diskless-sync yes\nrepl-diskless-sync-delay 0\nrepl-ping-replica-period 1\n"
 
 func sentinelConfig(opts SentinelOptions, primary string) func(folder string) string {
@@ -204,12 +206,12 @@ func sentinelConfig(opts SentinelOptions, primary string) func(folder string) st
 	}
 }
 
-// ask asks a member or a Sentinel, over a way that also an isolated one has.
+// ask sends a command to a member or Sentinel, even if it is isolated.
 func (s *Server) ask(ctx context.Context, command ...string) (any, error) {
 	return s.askAll(ctx, command)
 }
 
-// askAll sends commands over one connection, and answers the reply to the last one.
+// askAll sends commands on one connection, and returns the last reply.
 func (s *Server) askAll(ctx context.Context, commands ...[]string) (any, error) {
 	u, err := url.Parse(s.URL)
 	if err != nil {
@@ -222,17 +224,18 @@ func (s *Server) askAll(ctx context.Context, commands ...[]string) (any, error) 
 	return askRedis(ctx, "unix", s.Socket, password, commands...)
 }
 
-// known is where other servers find it.
+// known returns the address that other servers use.
 func (s *Server) known() string { return cmp.Or(s.Peer, s.Addr) }
 
-// copied checks that so many replicas have all that a primary has, and get what is new: one that has just copied everything, and
-// confirmed it, may get nothing more for a second. If it took over then, that would be lost, and nobody would confirm a lock.
+// copied checks that the given number of replicas are up to date and receive new writes. Just after
+// a full sync, a replica may receive nothing for a second. A failover then would lose writes, and no
+// replica would confirm a lock.
 func (s *Server) copied(ctx context.Context, replicas int) error {
 	if replicas == 0 {
 		return nil
 	}
 	var moved error
-	for i := range 100 { // in a cluster each primary takes some keys only
+	for i := range 100 { // in a cluster, each primary accepts only some keys
 		n, err := s.askAll(ctx, []string{"SET", fmt.Sprint("servertest:", i), "", "PX", "1"}, []string{"WAIT", strconv.Itoa(replicas), "1000"})
 		switch {
 		case err != nil && strings.HasPrefix(err.Error(), "MOVED"):
@@ -246,10 +249,10 @@ func (s *Server) copied(ctx context.Context, replicas int) error {
 	return moved
 }
 
-// ready waits until all know each other, so that a failover is possible from now on.
+// ready waits until all servers have discovered each other, so that a failover is possible.
 func (g *SentinelGroup) ready(ctx context.Context) error {
-	// Sentinels meet by what they publish. Four of these periods after a replica was promoted, those that have not heard of it
-	// make it a replica again, and to hear of it takes a second.
+	// Sentinels discover each other through published messages. Four periods after a promotion,
+	// those that have not heard of it demote the new primary, and the news takes a second.
 	if err := g.publish(ctx, "100"); err != nil {
 		return err
 	}
@@ -270,7 +273,7 @@ func (g *SentinelGroup) ready(ctx context.Context) error {
 	return errors.Join(err, g.Complete(ctx), g.publish(ctx, "500"))
 }
 
-// Complete waits until the primary has all other members that are up as replicas, which have what it has.
+// Complete waits until every other running member is an up-to-date replica of the primary.
 func (g *SentinelGroup) Complete(ctx context.Context) error {
 	return eventually(ctx, "the Sentinel group is complete", func(ctx context.Context) error {
 		_, err := g.led(ctx, len(g.Members)-1)
@@ -287,7 +290,7 @@ func (g *SentinelGroup) publish(ctx context.Context, period string) error {
 	return nil
 }
 
-// eventually polls until there is no error any more.
+// eventually polls until check returns nil.
 func eventually(ctx context.Context, what string, check func(context.Context) error) error {
 	ctx, cancel := context.WithTimeout(ctx, startTimeout)
 	defer cancel()
@@ -310,8 +313,8 @@ func eventually(ctx context.Context, what string, check func(context.Context) er
 	}
 }
 
-// Primary is the index of the member that the Sentinels call the primary, and that says so itself; it waits until there is one
-// with a replica, if another member is up.
+// Primary waits until the Sentinels and a member agree that it is the primary, and returns its
+// index. If another member is running, it also waits for a replica.
 func (g *SentinelGroup) Primary(ctx context.Context) (primary int, err error) {
 	err = eventually(ctx, "there is a primary", func(ctx context.Context) (err error) {
 		primary, err = g.led(ctx, 1)
@@ -337,7 +340,7 @@ func (g *SentinelGroup) led(ctx context.Context, least int) (int, error) {
 		case err != nil:
 			return 0, err
 		case infoField(info, "role") != "master":
-			return 0, fmt.Errorf("%s is no primary", addr)
+			return 0, fmt.Errorf("%s is not a primary", addr)
 		}
 		up := 0
 		for j, other := range g.Members {
@@ -347,10 +350,10 @@ func (g *SentinelGroup) led(ctx context.Context, least int) (int, error) {
 		}
 		return i, m.copied(ctx, min(up, least))
 	}
-	return 0, fmt.Errorf("%s is no member", addr)
+	return 0, fmt.Errorf("%s is not a member", addr)
 }
 
-// named is the address on which all Sentinels that answer agree.
+// named returns the primary's address, if all reachable Sentinels agree on it.
 func (g *SentinelGroup) named(ctx context.Context) (addr string, err error) {
 	for _, s := range g.Sentinels {
 		if s.down() {
@@ -376,7 +379,7 @@ func (g *SentinelGroup) named(ctx context.Context) (addr string, err error) {
 	return addr, nil
 }
 
-// Failover makes another member the primary, in good order, and returns when it is and has a replica.
+// Failover promotes another member gracefully, and waits until it is the primary and has a replica.
 func (g *SentinelGroup) Failover(ctx context.Context) error {
 	if err := g.Complete(ctx); err != nil {
 		return err
@@ -390,7 +393,7 @@ func (g *SentinelGroup) Failover(ctx context.Context) error {
 		if err == nil && now != from {
 			return nil
 		}
-		if err == nil { // may refuse for a while: the last failover was just now, or no replica is good enough yet
+		if err == nil { // a Sentinel refuses just after a failover, or while no replica is eligible
 			_, err = g.Sentinels[0].ask(ctx, "SENTINEL", "FAILOVER", SentinelName)
 		}
 		if err == nil {
@@ -400,18 +403,18 @@ func (g *SentinelGroup) Failover(ctx context.Context) error {
 	})
 }
 
-// Isolate takes a member away from all others. It does not notice: Redis tells a primary nothing of that. One that
-// [StartSentinelGroup] has started is taken away from all clients, too, but for those that use its unix socket.
+// Isolate partitions a member from the others, which a primary does not notice. A member from
+// [StartSentinelGroup] also loses its clients, except on its Unix socket.
 func (g *SentinelGroup) Isolate(ctx context.Context, member int) error {
 	return g.part.set(ctx, member, g.Members[member], true)
 }
 
-// Rejoin ends an isolation.
+// Rejoin undoes Isolate.
 func (g *SentinelGroup) Rejoin(ctx context.Context, member int) error {
 	return g.part.set(ctx, member, g.Members[member], false)
 }
 
-// Each does the same to all members, at the same time.
+// Each calls do for all members concurrently.
 func (g *SentinelGroup) Each(do func(*Server) error) error {
 	return (&RedisGroup{Members: g.Members}).Each(do)
 }
@@ -421,7 +424,7 @@ func (g *SentinelGroup) Stop() error {
 	return (&RedisGroup{Members: append(append([]*Server(nil), g.Sentinels...), g.Members...)}).Stop()
 }
 
-// Sentinel is a group for a test, as Redis is one server.
+// Sentinel is like [Redis], for StartSentinelGroup.
 func Sentinel(tb testing.TB, opts SentinelOptions) *SentinelGroup {
 	tb.Helper()
 	var g *SentinelGroup

@@ -50,7 +50,7 @@ func TestSentinel(t *testing.T) {
 		t.Error(err)
 	}
 
-	// Each knows its role when it comes back, also without its data.
+	// Each member keeps its role after a restart, even without its data.
 	if err := g.Each(func(s *Server) error { return s.Crash(t.Context()) }); err != nil {
 		t.Fatal(err)
 	}

@@ -1,14 +1,14 @@
-// Package servertest runs real servers for this repository's tests and benchmarks: private ones, which it starts from
-// the programs in PATH and can pause, crash and restart, or given ones, named by an environment variable.
-//
-// A private server listens on 127.0.0.1 only, works in a temporary folder, and outlives neither the test nor the
-// program: also when the program is killed, no process and no folder is left (see guard). That takes a POSIX system
-// with a shell.
+// Package servertest runs real servers for this repository's tests and benchmarks, and has the
+// helpers that those tests share. A private server is started from a program in PATH, and can be
+// paused, crashed and restarted. An external server is named by an environment variable:
 //
 //	LOCKER_TEST_REDIS=redis://…        use this server instead of a private one
 //	LOCKER_TEST_ETCD=etcd://…          the same
 //	LOCKER_TEST_POSTGRES=postgres://…  the same
-//	LOCKER_TEST_REQUIRE=redis,etcd,…   fail instead of skip where one of these is missing
+//	LOCKER_TEST_REQUIRE=redis,etcd,…   fail instead of skipping if one of these is missing
+//
+// A private server listens only on 127.0.0.1 and uses a temporary directory. Its processes and files
+// are removed when the test ends, even if the program is killed (see guard). That needs a POSIX shell.
 package servertest
 
 import (
@@ -30,46 +30,48 @@ import (
 	"time"
 )
 
-// ErrMissing is matched by the error of a start for which the server's program is not installed.
+// ErrMissing means that a server's program is not installed.
 var ErrMissing = errors.New("not installed")
 
-// startTimeout bounds every start and clean stop of a server; the slowest here is a second.
-const startTimeout = 30 * time.Second
+// startTimeout limits each start and clean shutdown of a server. On a busy machine, kube-apiserver
+// takes half a minute to start.
+const startTimeout = 90 * time.Second
 
-// Server is one server. Its methods may be called from any goroutine.
+// Server is one server. It is safe for concurrent use.
 type Server struct {
-	URL    string      // what locker.Open takes
+	URL    string      // for locker.Open
 	Addr   string      // host:port
-	Peer   string      // where other servers find it, if that is not Addr
-	Socket string      // path of its unix socket; "" if there is none
-	TLS    *tls.Config // what a client needs to trust it; nil if it does not speak TLS
+	Peer   string      // the address that other servers use, if it is not Addr
+	Socket string      // path of its Unix socket, if any
+	TLS    *tls.Config // client configuration; nil without TLS
 
 	kind    kind
 	port    int
-	guard   *guard // nil for a given server, and for one that is run elsewhere
-	remote  Remote // nil for one that is not run elsewhere
+	guard   *guard // nil unless this package started the process
+	remote  Remote // nil unless a Remote runs the server
 	command []string
 
 	mu      sync.Mutex
-	current *process // its last run; nil if it never ran
+	current *process // the latest process; nil if it never ran
 	paused  bool
 	stopped bool
 }
 
-// kind is what differs between the sorts of servers.
+// kind describes how to run one type of server.
 type kind struct {
 	name string // as in LOCKER_TEST_REQUIRE
-	// prepare fills the server's folder, in which the subfolder "data" is there and empty, and returns the command line.
+	// prepare writes the server's files and returns its command line. The directory has an empty
+	// subdirectory "data".
 	prepare func(folder string, port int) ([]string, error)
-	// ready answers nil once this very server, and not another that took the port, serves clients.
+	// ready returns nil once this server, and not another process on its port, serves clients.
 	ready func(ctx context.Context, folder string) error
 
-	account *credential    // under which it runs; nil: this program's
-	family  bool           // it has processes of its own
-	polite  syscall.Signal // asks it to end; 0: SIGTERM
+	account  *credential    // the user to run as; nil for the current user
+	family   bool           // the server starts child processes
+	shutdown syscall.Signal // the signal for a clean shutdown; 0 means SIGTERM
 }
 
-// start starts a private server on a port of its own and waits until it serves.
+// start starts a private server on a free port and waits until it is ready.
 func start(ctx context.Context, k kind) (*Server, error) {
 	const tries = 10
 	for try := 1; ; try++ {
@@ -93,7 +95,7 @@ func start(ctx context.Context, k kind) (*Server, error) {
 		if err == nil {
 			return s, nil
 		}
-		// Between the choice of the port and the server's own listening somebody else may have taken it.
+		// Another process may have taken the port before the server could listen on it.
 		retry := s.current != nil && s.current.ended() && !isFree(ctx, port) && try < tries
 		if err = errors.Join(s.fail("start", err), s.Stop()); !retry {
 			return nil, err
@@ -101,9 +103,9 @@ func start(ctx context.Context, k kind) (*Server, error) {
 	}
 }
 
-// FreePort chooses a port below those that systems give to outgoing connections. A port among those could be taken by
-// any client while the server is down, also by one that tries to reach it: it may connect to itself. This program goes through
-// them in turn, because a port that was chosen stays free until its server listens.
+// FreePort returns a free port below the ephemeral range. While a server is down, any outgoing
+// connection could take an ephemeral port, even one to that server, which then connects to itself.
+// Ports are tried in sequence, because a chosen port stays free until its server listens.
 func FreePort(ctx context.Context) (int, error) {
 	const first, last = 20000, 32767
 	for range 100 {
@@ -116,7 +118,7 @@ func FreePort(ctx context.Context) (int, error) {
 
 var (
 	nextPort  atomic.Uint32
-	firstPort = sync.OnceValue(func() uint32 { return rand.Uint32N(1 << 20) }) // another part of them than other programs
+	firstPort = sync.OnceValue(func() uint32 { return rand.Uint32N(1 << 20) }) // so that programs use different ranges
 )
 
 func isFree(ctx context.Context, port int) bool {
@@ -124,7 +126,7 @@ func isFree(ctx context.Context, port int) bool {
 	return err == nil && l.Close() == nil
 }
 
-// prepare makes an empty data folder and all else the server needs.
+// prepare creates an empty data directory and the server's other files.
 func (s *Server) prepare() error {
 	data := filepath.Join(s.guard.folder, "data")
 	if _, err := os.Stat(data); err == nil {
@@ -145,7 +147,7 @@ func (s *Server) prepare() error {
 	return err
 }
 
-// launch runs the server and waits until it serves.
+// launch starts the server's process and waits until it is ready.
 func (s *Server) launch(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, startTimeout)
 	defer cancel()
@@ -154,8 +156,8 @@ func (s *Server) launch(ctx context.Context) error {
 		return err
 	}
 	s.current, s.paused = run, false
-	if run.family = s.kind.family; s.kind.polite != 0 {
-		run.polite = s.kind.polite
+	if run.family = s.kind.family; s.kind.shutdown != 0 {
+		run.shutdown = s.kind.shutdown
 	}
 	tick := time.NewTicker(2 * time.Millisecond)
 	defer tick.Stop()
@@ -166,18 +168,18 @@ func (s *Server) launch(ctx context.Context) error {
 		}
 		select {
 		case <-run.done:
-			return fmt.Errorf("it ended (%v); its last words:\n%s", run.cmd.ProcessState, s.Log())
+			return fmt.Errorf("it ended (%v); its log:\n%s", run.cmd.ProcessState, s.Log())
 		case <-ctx.Done():
-			return fmt.Errorf("%w: %w; its last words:\n%s", context.Cause(ctx), ready, s.Log())
+			return fmt.Errorf("%w: %w; its log:\n%s", context.Cause(ctx), ready, s.Log())
 		case <-tick.C:
 		}
 	}
 }
 
-// Private tells whether the server is ours: only then can it be paused, crashed and restarted.
+// Private reports whether the test controls the server, and so can pause, crash and restart it.
 func (s *Server) Private() bool { return s.guard != nil || s.remote != nil }
 
-// Pause stops the server's process: it keeps its connections and answers nothing until Resume.
+// Pause suspends the server. Its connections stay open, but it sends no replies until Resume.
 func (s *Server) Pause(ctx context.Context) error {
 	return s.do(ctx, "pause", Remote.Pause, func(run *process) error {
 		if s.paused {
@@ -189,7 +191,7 @@ func (s *Server) Pause(ctx context.Context) error {
 	})
 }
 
-// Resume lets a paused server go on.
+// Resume continues a paused server.
 func (s *Server) Resume(ctx context.Context) error {
 	return s.do(ctx, "resume", Remote.Resume, func(run *process) error {
 		s.paused = false
@@ -220,7 +222,7 @@ func (s *Server) Wipe(ctx context.Context) error {
 	})
 }
 
-// Restart stops the server in its own way, and starts it again with its data.
+// Restart shuts the server down cleanly, and starts it again with its data.
 func (s *Server) Restart(ctx context.Context) error {
 	return s.do(ctx, "restart", Remote.Restart, func(run *process) error {
 		stopCtx, cancel := context.WithTimeout(ctx, startTimeout)
@@ -237,7 +239,7 @@ func (s *Server) Kill(ctx context.Context) error {
 	return s.do(ctx, "kill", Remote.Kill, (*process).kill)
 }
 
-// Start starts a server again that was killed or has ended, with its data.
+// Start restarts a server that was killed or has exited, with its data.
 func (s *Server) Start(ctx context.Context) error {
 	return s.do(ctx, "start", Remote.Start, func(run *process) error {
 		if !run.ended() {
@@ -247,7 +249,7 @@ func (s *Server) Start(ctx context.Context) error {
 	})
 }
 
-// do does what needs a private server that was not stopped.
+// do runs an operation that needs a private server. It fails after Stop.
 func (s *Server) do(ctx context.Context, op string, remotely func(Remote, context.Context) error, action func(*process) error) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -274,22 +276,22 @@ func (s *Server) fail(op string, err error) error {
 	return fmt.Errorf("servertest: %s the %s server at %s: %w", op, s.kind.name, s.Addr, err)
 }
 
-// Log returns the last lines that a private server wrote, for failed tests.
+// Log returns the last lines of a private server's log.
 func (s *Server) Log() string {
 	switch {
 	case !s.Private():
 		return ""
 	case s.remote != nil:
-		return lastWords([]byte(s.remote.Log()))
+		return logTail([]byte(s.remote.Log()))
 	}
 	log, err := os.ReadFile(s.guard.logFile())
 	if err != nil {
 		return err.Error()
 	}
-	return lastWords(log)
+	return logTail(log)
 }
 
-// LogFile names the file that a private server writes its log to, until it is stopped; "" for a server that has none here.
+// LogFile returns the path of the server's log, which Stop removes, or "" if it has no local log.
 func (s *Server) LogFile() string {
 	if !s.Private() || s.remote != nil {
 		return ""
@@ -297,7 +299,7 @@ func (s *Server) LogFile() string {
 	return s.guard.logFile()
 }
 
-func lastWords(log []byte) string {
+func logTail(log []byte) string {
 	const most = 2000
 	if len(log) > most {
 		log = log[len(log)-most:]
@@ -305,7 +307,8 @@ func lastWords(log []byte) string {
 	return string(bytes.TrimSpace(log))
 }
 
-// Stop ends the server for good and removes its folder. A given server is left alone; a second Stop does nothing.
+// Stop shuts the server down and removes its directory. It does nothing if the server is external or
+// already stopped.
 func (s *Server) Stop() error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -329,7 +332,8 @@ func (s *Server) Stop() error {
 	return nil
 }
 
-// lookPath finds the first of the programs that is installed. Where is none, the error says what to install.
+// lookPath returns the first of the programs that is installed, or an error that says what to
+// install.
 func lookPath(install string, programs ...string) (string, error) {
 	for _, program := range programs {
 		if path, err := exec.LookPath(program); err == nil {

@@ -210,7 +210,7 @@ func TestStartFails(t *testing.T) {
 	t.Setenv("TMPDIR", tmp)
 	_, err := StartRedis(t.Context(), RedisOptions{Args: []string{"--no-such-directive", "1"}})
 	if err == nil || !strings.Contains(err.Error(), "no-such-directive") {
-		t.Errorf("the server's last words are missing: %v", err)
+		t.Errorf("the error lacks the server's log: %v", err)
 	}
 	if left := leftovers(t, tmp); len(left) > 0 {
 		t.Errorf("left behind: %q", left)
@@ -262,7 +262,7 @@ func TestMissing(t *testing.T) {
 		{"", "skip", "apt-get install redis-server"},
 		{"etcd", "skip", "apt-get install redis-server"},
 		{"etcd,redis", "fatal", "apt-get install redis-server"},
-		{"reddis", "fatal", "redis, etcd, postgres, mariadb, containers"},
+		{"reddis", "fatal", "redis, etcd, postgres, mariadb, mysql, kubernetes, s3, containers"},
 	} {
 		t.Setenv("LOCKER_TEST_REQUIRE", c.require)
 		judge := &judge{TB: t}
@@ -278,7 +278,7 @@ func TestMissing(t *testing.T) {
 	}
 }
 
-// judge is a test that notes how it ends.
+// judge is a testing.TB that records whether it was skipped or failed.
 type judge struct {
 	testing.TB
 	verdict, reason string
@@ -293,7 +293,7 @@ func (j *judge) end(verdict, reason string) {
 	runtime.Goexit()
 }
 
-// requireRedis skips a test that starts its Redis in its own way.
+// requireRedis skips the test if Redis is not installed.
 func requireRedis(t *testing.T) {
 	t.Helper()
 	if _, err := lookPath("apt-get install redis-server", "redis-server", "valkey-server"); err != nil {
@@ -301,8 +301,8 @@ func requireRedis(t *testing.T) {
 	}
 }
 
-// leftovers names what is left of servers that were started in the temporary folder tmp: files, and processes that
-// work there or whose command line tells of it. (Redis writes over its command line.)
+// leftovers lists the files in tmp, and the processes that have it in their command line or as their
+// working directory. Redis overwrites its command line.
 func leftovers(t *testing.T, tmp string) []string {
 	t.Helper()
 	left, err := filepath.Glob(filepath.Join(tmp, "*"))
@@ -323,7 +323,7 @@ func leftovers(t *testing.T, tmp string) []string {
 	return left
 }
 
-// client speaks just enough of Redis' protocol.
+// client implements enough of the Redis protocol for these tests.
 type client struct {
 	t       *testing.T
 	conn    net.Conn

@@ -10,8 +10,8 @@ import (
 	"testing"
 )
 
-// Redis is StartRedis for a test: it stops the server at the test's end, shows its log if the test has failed, and
-// skips the test where Redis is not installed.
+// Redis calls StartRedis, and stops the server when the test ends. It prints the server's log if the
+// test fails, and skips the test if Redis is not installed.
 func Redis(tb testing.TB, opts RedisOptions) *Server {
 	tb.Helper()
 	return use(tb, "redis", func(ctx context.Context) (*Server, error) { return StartRedis(ctx, opts) })
@@ -28,7 +28,7 @@ func use(tb testing.TB, name string, start func(context.Context) (*Server, error
 	}
 	tb.Cleanup(func() {
 		if tb.Failed() && s.Private() {
-			tb.Logf("the last words of the %s server at %s:\n%s", name, s.Addr, s.Log())
+			tb.Logf("log of the %s server at %s:\n%s", name, s.Addr, s.Log())
 		}
 		if err := s.Stop(); err != nil {
 			tb.Error(err)
@@ -37,13 +37,14 @@ func use(tb testing.TB, name string, start func(context.Context) (*Server, error
 	return s
 }
 
-// Skip skips the test for want of what LOCKER_TEST_REQUIRE calls name, or fails it if that is required.
+// Skip skips a test because the dependency name is missing, or fails it if LOCKER_TEST_REQUIRE lists
+// that name.
 func Skip(tb testing.TB, name, reason string) {
 	tb.Helper()
-	known := []string{"redis", "etcd", "postgres", "mariadb", "containers", "history"}
+	known := []string{"redis", "etcd", "postgres", "mariadb", "mysql", "kubernetes", "s3", "containers", "history"}
 	for _, required := range strings.FieldsFunc(os.Getenv("LOCKER_TEST_REQUIRE"), func(r rune) bool { return r == ',' || r == ' ' }) {
 		if !slices.Contains(known, required) {
-			tb.Fatalf("LOCKER_TEST_REQUIRE names %q: it knows %s", required, strings.Join(known, ", "))
+			tb.Fatalf("LOCKER_TEST_REQUIRE names %q (supported: %s)", required, strings.Join(known, ", "))
 		}
 		if required == name {
 			tb.Fatalf("%s is required by LOCKER_TEST_REQUIRE, but: %s", name, reason)
@@ -52,19 +53,20 @@ func Skip(tb testing.TB, name, reason string) {
 	tb.Skip(reason)
 }
 
-// Postgres is StartPostgres for a test, as Redis is StartRedis.
+// Postgres is like [Redis], for StartPostgres.
 func Postgres(tb testing.TB, opts PostgresOptions) *Server {
 	tb.Helper()
 	return use(tb, "postgres", func(ctx context.Context) (*Server, error) { return StartPostgres(ctx, opts) })
 }
 
-// Rows is a test that runs those rows of the conformance suite whose names match, or the others.
+// Rows is a test that runs only the conformance checks whose names match a pattern.
 type Rows struct {
 	*testing.T
 	match *regexp.Regexp
 }
 
-// Short is for a suite that also runs on another topology of the same servers: with -short it is limited to the rows that show the difference.
+// Short limits a conformance run to the matching checks if -short is set. Use it for a suite that
+// also runs in full on another topology.
 func Short(t *testing.T, rows string) Rows {
 	t.Helper()
 	if !testing.Short() {
@@ -73,7 +75,7 @@ func Short(t *testing.T, rows string) Rows {
 	return Rows{T: t, match: regexp.MustCompile(rows)}
 }
 
-// Run runs a row, if it is among them.
+// Run runs a check if its name matches.
 func (r Rows) Run(name string, test func(Rows)) bool {
 	return !r.match.MatchString(name) || r.T.Run(name, func(t *testing.T) { test(Rows{T: t, match: r.match}) })
 }

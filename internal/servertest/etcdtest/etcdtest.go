@@ -1,5 +1,5 @@
-// Package etcdtest hooks the conformance suite up to etcdbackend, for servers of any kind: processes of this machine,
-// given ones, and containers.
+// Package etcdtest runs the conformance suite on etcdbackend. The servers may be local processes,
+// external servers or containers.
 package etcdtest
 
 import (
@@ -21,10 +21,12 @@ import (
 	"github.com/locker/locker/internal/servertest"
 )
 
-// serveURL makes a test program a process that conformance starts: it serves Lockers on that server.
+// serveURL is the environment variable that makes a test binary serve Lockers for that URL, as a
+// child process of the conformance suite.
 const serveURL = "LOCKER_ETCDTEST_SERVE"
 
-// Serve is the first call of a TestMain: it does not return in a process that conformance has started.
+// Serve must be the first call in TestMain. In a child process of the conformance suite, it does
+// not return.
 func Serve() {
 	url := os.Getenv(serveURL)
 	if url == "" {
@@ -37,14 +39,14 @@ func Serve() {
 	os.Exit(0)
 }
 
-// Opener opens the Lockers of the suite.
+// Opener returns the function that opens the suite's Lockers.
 func Opener(rawURL string) func(context.Context, *conformance.Network) (locker.Locker, error) {
 	return func(ctx context.Context, net *conformance.Network) (locker.Locker, error) {
 		return locker.OpenLocker(ctx, rawURL, locker.Config{Dial: net.DialContext})
 	}
 }
 
-// Open opens a Backend as another process would.
+// Open opens a Backend with its own connections, and closes it when the test ends.
 func Open(tb testing.TB, rawURL string, cfg locker.Config) *etcdbackend.Backend {
 	tb.Helper()
 	l, err := locker.OpenLocker(tb.Context(), rawURL, cfg)
@@ -59,7 +61,7 @@ func Open(tb testing.TB, rawURL string, cfg locker.Config) *etcdbackend.Backend 
 	return l.(*etcdbackend.Backend)
 }
 
-// Direct is a client without etcdbackend, to look behind it.
+// Direct returns a plain etcd client, to inspect what the backend stores.
 func Direct(tb testing.TB, serverURL string) *clientv3.Client {
 	tb.Helper()
 	client, err := clientv3.New(clientv3.Config{
@@ -72,17 +74,19 @@ func Direct(tb testing.TB, serverURL string) *clientv3.Client {
 	return client
 }
 
-// Harness is for one server, which the suite hurts if it is a private one.
+// Harness returns a harness for one server. The suite injects faults into the server if it is
+// private.
 func Harness(tb testing.TB, server *servertest.Server) conformance.Harness {
 	h := harness(tb, server.URL)
 	if server.Private() {
-		// Not Wipe: an etcd without its data is another etcd, whose revisions begin anew.
+		// There is no Wipe: an etcd that loses its data is a new cluster, and its revisions
+		// restart.
 		h.Server = conformance.Server{Pause: server.Pause, Resume: server.Resume, Crash: server.Crash, Restart: server.Restart}
 	}
 	return h
 }
 
-// ClusterHarness is for a cluster whose members the suite hurts.
+// ClusterHarness returns a harness that injects faults into the members of a cluster.
 func ClusterHarness(tb testing.TB, cluster *servertest.EtcdCluster) conformance.Harness {
 	h := harness(tb, cluster.URL)
 	h.Cluster = conformance.Cluster{
@@ -101,9 +105,12 @@ func harness(tb testing.TB, serverURL string) conformance.Harness {
 	admin := Direct(tb, serverURL)
 	operator := Open(tb, rawURL, locker.Config{})
 	return conformance.Harness{
-		AtOnce: 8,               // more only keep two processors busy, and take as long
-		TTL:    2 * time.Second, // the least that a server with its default settings grants
+		AtOnce: 8,               // more would saturate two CPUs and be no faster
+		TTL:    2 * time.Second, // the minimum of a server with default settings
 		Open:   Opener(rawURL),
+
+		StrictLoad: true,
+		Records:    true,
 		Expire: func(ctx context.Context, lease locker.Lease) error {
 			return operator.Break(ctx, locker.Holding{Key: lease.Key, Token: lease.Token})
 		},

@@ -1,4 +1,4 @@
-// Package pgtest hooks the conformance suite up to pgbackend, for servers of any kind: processes of this machine and
+// Package pgtest runs the conformance suite on pgbackend. The servers may be local processes or
 // containers.
 package pgtest
 
@@ -20,10 +20,12 @@ import (
 	"github.com/locker/locker/pgbackend"
 )
 
-// serveURL makes a test program a process that conformance starts: it serves Lockers on that server.
+// serveURL is the environment variable that makes a test binary serve Lockers for that URL, as a
+// child process of the conformance suite.
 const serveURL = "LOCKER_PGTEST_SERVE"
 
-// Serve is the first call of a TestMain: it does not return in a process that conformance has started.
+// Serve must be the first call in TestMain. In a child process of the conformance suite, it does
+// not return.
 func Serve() {
 	url := os.Getenv(serveURL)
 	if url == "" {
@@ -36,7 +38,7 @@ func Serve() {
 	os.Exit(0)
 }
 
-// Process starts this program once more, to serve.
+// Process returns a function that runs this binary as a child process of the suite.
 func Process(rawURL string) func(context.Context) *exec.Cmd {
 	return func(ctx context.Context) *exec.Cmd {
 		cmd := exec.CommandContext(ctx, os.Args[0])
@@ -45,7 +47,8 @@ func Process(rawURL string) func(context.Context) *exec.Cmd {
 	}
 }
 
-// Opener opens the Lockers of the suite. The sessions of waiters can be cut alone.
+// Opener returns the function that opens the suite's Lockers. It labels the sessions of waiters, so
+// that they can be partitioned separately.
 func Opener(rawURL string) func(context.Context, *conformance.Network) (locker.Locker, error) {
 	return func(ctx context.Context, net *conformance.Network) (locker.Locker, error) {
 		net.LabelBy(func(written []byte) string {
@@ -58,7 +61,7 @@ func Opener(rawURL string) func(context.Context, *conformance.Network) (locker.L
 	}
 }
 
-// Open opens a Backend as another process would.
+// Open opens a Backend with its own connections, and closes it when the test ends.
 func Open(tb testing.TB, rawURL string, cfg locker.Config) *pgbackend.Backend {
 	tb.Helper()
 	l, err := locker.OpenLocker(tb.Context(), rawURL, cfg)
@@ -73,16 +76,18 @@ func Open(tb testing.TB, rawURL string, cfg locker.Config) *pgbackend.Backend {
 	return l.(*pgbackend.Backend)
 }
 
-// Harness is for a server that the suite hurts. More are parameters of the Lockers' URL: "&ddl=false".
+// Harness returns a harness that injects faults into the server. The string more is appended to the
+// Lockers' URL, as in "&ddl=false".
 func Harness(tb testing.TB, server *servertest.Server, more string) conformance.Harness {
 	return HarnessAt(tb, server, server.URL, more)
 }
 
-// HarnessAt has Lockers that connect to an address, behind which there is the server.
+// HarnessAt is like Harness, but the Lockers reach the server through address, such as a pooler's
+// URL.
 func HarnessAt(tb testing.TB, server *servertest.Server, address, more string) conformance.Harness {
 	const prefix = "conformance:"
 	rawURL := address + "&prefix=" + prefix + more
-	// The server is restarted by some rows: each look is on a connection of its own.
+	// Some checks restart the server, so each query uses a new connection.
 	query := func(ctx context.Context, sql string, args ...any) ([]string, error) {
 		conn, err := pgx.Connect(ctx, server.URL)
 		if err != nil {
@@ -97,14 +102,16 @@ func HarnessAt(tb testing.TB, server *servertest.Server, address, more string) c
 	}
 	operator := Open(tb, rawURL, locker.Config{})
 	return conformance.Harness{
-		TTL:    2 * time.Second,
-		AtOnce: 8, // with more, starting server processes on two cores takes most of a TTL
-		Open:   Opener(rawURL),
-		Small:  Opener(rawURL + "&max_conns=3"),
+		TTL:        2 * time.Second,
+		AtOnce:     8, // with more, starting server processes on two cores takes most of a TTL
+		StrictLoad: true,
+		Records:    true,
+		Open:       Opener(rawURL),
+		Small:      Opener(rawURL + "&max_conns=3"),
 		Expire: func(ctx context.Context, lease locker.Lease) error {
 			err := operator.Break(ctx, locker.Holding{Key: lease.Key, Token: lease.Token})
 			if errors.Is(err, locker.ErrLost) && time.Since(lease.Start) > lease.TTL {
-				return nil // it has ended by itself meanwhile
+				return nil // the lease has expired meanwhile
 			}
 			return err
 		},

@@ -1,5 +1,5 @@
-// Package redistest hooks the conformance suite up to redisbackend, for servers of any kind: processes of this machine,
-// given ones, and containers.
+// Package redistest runs the conformance suite on redisbackend. The servers may be local processes,
+// external servers or containers.
 package redistest
 
 import (
@@ -27,15 +27,17 @@ import (
 	"github.com/locker/locker/redisbackend"
 )
 
-// serveURL makes a test program a process that conformance starts: it serves Lockers on that server.
+// serveURL is the environment variable that makes a test binary serve Lockers for that URL, as a
+// child process of the conformance suite.
 const serveURL = "LOCKER_REDISTEST_SERVE"
 
-// serveHosts tells such a process what a [hosts] tells this one.
+// serveHosts is the environment variable that passes a [hosts] to that process.
 const serveHosts = "LOCKER_REDISTEST_HOSTS"
 
-// Serve is the first call of a TestMain: it does not return in a process that conformance has started.
+// Serve must be the first call in TestMain. In a child process of the conformance suite, it does
+// not return.
 func Serve() {
-	redis.SetLogger(silence{}) // it tells of each connection that a test has cut
+	redis.SetLogger(silence{}) // go-redis logs every connection that a test breaks
 	url := os.Getenv(serveURL)
 	if url == "" {
 		return
@@ -52,13 +54,13 @@ func Serve() {
 	os.Exit(0)
 }
 
-// silence is a logger of go-redis.
+// silence is a go-redis logger that discards everything.
 type silence struct{}
 
 func (silence) Printf(context.Context, string, ...any) {}
 
-// hosts tells where this machine reaches the servers that call each other by other addresses: clients of Sentinels and clusters
-// are told those.
+// hosts maps the addresses that servers use for each other to addresses that this machine can
+// reach. Sentinels and clusters give their clients the former.
 type hosts map[string]string
 
 func hostsOf(servers []*servertest.Server) hosts {
@@ -73,14 +75,14 @@ func hostsOf(servers []*servertest.Server) hosts {
 
 type dialer func(ctx context.Context, network, addr string) (net.Conn, error)
 
-// by makes a dialer find the servers.
+// by returns a dialer that translates addresses and then calls dial.
 func (at hosts) by(dial dialer) dialer {
 	return func(ctx context.Context, network, addr string) (net.Conn, error) {
 		return dial(ctx, network, cmp.Or(at[addr], addr))
 	}
 }
 
-// config is for Lockers without faults.
+// config returns the configuration of a Locker that gets no network faults.
 func (at hosts) config() locker.Config {
 	if len(at) == 0 {
 		return locker.Config{}
@@ -88,17 +90,18 @@ func (at hosts) config() locker.Config {
 	return locker.Config{Dial: at.by(new(net.Dialer).DialContext)}
 }
 
-// process starts this program once more, to serve.
+// process returns a function that runs this binary as a child process of the suite.
 func (at hosts) process(rawURL string) func(context.Context) *exec.Cmd {
 	return func(ctx context.Context) *exec.Cmd {
-		known, _ := json.Marshal(at) // strings cannot fail
+		known, _ := json.Marshal(at) // a map of strings always encodes
 		cmd := exec.CommandContext(ctx, os.Args[0])
 		cmd.Env = append(os.Environ(), serveURL+"="+rawURL, serveHosts+"="+string(known))
 		return cmd
 	}
 }
 
-// opener opens the Lockers of the suite. Their subscriptions can be cut alone.
+// opener returns the function that opens the suite's Lockers. It labels their subscriptions, so
+// that they can be partitioned separately.
 func (at hosts) opener(rawURL string) func(context.Context, *conformance.Network) (locker.Locker, error) {
 	return func(ctx context.Context, net *conformance.Network) (locker.Locker, error) {
 		net.LabelBy(func(written []byte) string {
@@ -111,7 +114,7 @@ func (at hosts) opener(rawURL string) func(context.Context, *conformance.Network
 	}
 }
 
-// Open opens a Backend as another process would.
+// Open opens a Backend with its own connections, and closes it when the test ends.
 func Open(tb testing.TB, rawURL string, cfg locker.Config) *redisbackend.Backend {
 	tb.Helper()
 	l, err := locker.OpenLocker(tb.Context(), rawURL, cfg)
@@ -126,7 +129,7 @@ func Open(tb testing.TB, rawURL string, cfg locker.Config) *redisbackend.Backend
 	return l.(*redisbackend.Backend)
 }
 
-// Direct is a client without redisbackend, to look behind it.
+// Direct returns a plain Redis client, to inspect what the backend stores.
 func Direct(tb testing.TB, server *servertest.Server) *redis.Client {
 	tb.Helper()
 	opts, err := redis.ParseURL(server.URL)
@@ -138,13 +141,14 @@ func Direct(tb testing.TB, server *servertest.Server) *redis.Client {
 	return client
 }
 
-// Harness is one suite's, under a prefix of its own: others may use the same server. A private server is also hurt.
+// Harness returns a harness with its own key prefix, so that suites can share a server. The suite
+// injects faults into the server if it is private.
 func Harness(tb testing.TB, server *servertest.Server) conformance.Harness {
 	return harness(tb, server, "conformance-"+rand.Text()+":")
 }
 
-// ClientHarness is for Backends on a client that the program has made, with that library's own settings: it repeats requests, and its
-// time-outs are not ours.
+// ClientHarness is like Harness, for Backends on an application's own client. That client has the
+// default retries and timeouts of go-redis.
 func ClientHarness(tb testing.TB, server *servertest.Server) conformance.Harness {
 	prefix := "conformance-" + rand.Text() + ":"
 	h := harness(tb, server, prefix)
@@ -164,7 +168,7 @@ func ClientHarness(tb testing.TB, server *servertest.Server) conformance.Harness
 	return h
 }
 
-// withClient closes the program's client, too.
+// withClient is a Locker whose Close also closes the application's client.
 type withClient struct {
 	locker.Locker
 	closeClient func() error
@@ -181,7 +185,7 @@ func harness(tb testing.TB, server *servertest.Server, prefix string) conformanc
 		ctx := context.WithoutCancel(tb.Context())
 		keys := admin.Scan(ctx, 0, prefix+"*", 1000).Iterator()
 		for key := range keys.Vals(ctx) {
-			_ = admin.Unlink(ctx, key) // the scan would tell of a server that is gone
+			_ = admin.Unlink(ctx, key) // the scan reports an unreachable server
 		}
 		if err := keys.Err(); err != nil {
 			tb.Errorf("removing what the suite has left: %v", err)
@@ -189,7 +193,10 @@ func harness(tb testing.TB, server *servertest.Server, prefix string) conformanc
 	})
 	operator := Open(tb, rawURL, locker.Config{})
 	h := conformance.Harness{
-		AtOnce: 8, // more only keep two processors busy
+		StrictLoad: true,
+		Records:    true,
+
+		AtOnce: 8, // more would saturate two CPUs
 		TTL:    2 * time.Second,
 		Open:   hosts{}.opener(rawURL),
 		Small:  hosts{}.opener(rawURL + "&pool_size=1"),
@@ -212,17 +219,17 @@ func harness(tb testing.TB, server *servertest.Server, prefix string) conformanc
 	return h
 }
 
-// released is the state of a free lock that was last granted with this token.
+// released returns the stored state of a free lock whose last grant had this token.
 func released(token uint64) string {
 	return fmt.Sprintf("%016d %016d %016d %010d 0000 - - ", token, 0, 0, 0)
 }
 
-// leftovers lists what begins with a prefix, and what of it never expires.
+// leftovers lists the keys with a prefix, and those among them that never expire.
 func leftovers(ctx context.Context, admin *redis.Client, prefix string) (all, immortal []string, err error) {
 	keys := admin.Scan(ctx, 0, prefix+"*", 1000).Iterator()
 	for key := range keys.Vals(ctx) {
 		if key == prefix+"memory" {
-			continue // one for each server of a Redlock, for as long as the server is used
+			continue // the epoch marker, which a Redlock server keeps while it is in use
 		}
 		ttl, err := admin.TTL(ctx, key).Result()
 		if err != nil {
@@ -236,11 +243,12 @@ func leftovers(ctx context.Context, admin *redis.Client, prefix string) (all, im
 	return all, immortal, keys.Err()
 }
 
-// RedlockHarness is for independent servers, each of which the suite hurts, and all of them together.
+// RedlockHarness returns a harness for independent servers. The suite injects faults into single
+// servers and into all at once.
 func RedlockHarness(tb testing.TB, group *servertest.RedisGroup) conformance.Harness {
 	prefix := "conformance-" + rand.Text() + ":"
 	Remember(tb, group, prefix)
-	const quarantine, shorter = 70 * time.Second, time.Minute // enough for each TTL; and those that were emptied wait for 10 s
+	const quarantine, shorter = 70 * time.Second, time.Minute // longer than any TTL; a wiped server waits for 10 s
 	rawURL := group.URL + "?durable=true&quarantine=" + quarantine.String() + "&prefix=" + prefix
 	operator, err := locker.OpenLocker(tb.Context(), rawURL, locker.Config{})
 	if err != nil {
@@ -254,7 +262,10 @@ func RedlockHarness(tb testing.TB, group *servertest.RedisGroup) conformance.Har
 		}
 	}
 	h := conformance.Harness{
-		AtOnce: 8,               // more only keep two processors busy
+		StrictLoad: true,
+		Records:    true,
+
+		AtOnce: 8,               // more would saturate two CPUs
 		TTL:    2 * time.Second, // five servers on one machine are slower than one
 		Open:   hosts{}.opener(rawURL),
 		Small:  hosts{}.opener(rawURL + "&pool_size=1"),
@@ -277,8 +288,8 @@ func RedlockHarness(tb testing.TB, group *servertest.RedisGroup) conformance.Har
 		admins = append(admins, Direct(tb, m))
 	}
 	for _, m := range group.Members {
-		// Those that stay must vote: another row may have taken their memory away. A lock that was granted without the votes of some
-		// is told to them by its next renewal.
+		// The remaining servers must be able to vote, but another check may have wiped them. A
+		// server that missed a grant learns of the lock from its next renewal.
 		alone := func(fault func(context.Context) error) func(context.Context) error {
 			return func(ctx context.Context) error {
 				return errors.Join(remembering(ctx, admins, prefix, quarantine+h.TTL/2), fault(ctx))
@@ -315,12 +326,12 @@ func RedlockHarness(tb testing.TB, group *servertest.RedisGroup) conformance.Har
 	return h
 }
 
-// remembering waits until no server that can be reached is in its quarantine.
+// remembering waits until no reachable server is quarantined.
 func remembering(ctx context.Context, admins []*redis.Client, prefix string, quarantine time.Duration) error {
 	for _, admin := range admins {
 		marker, err := admin.Get(ctx, prefix+"memory").Result()
 		if err != nil {
-			continue // it is down, or nobody has used it since it was emptied
+			continue // it is down, or has not been used since it was wiped
 		}
 		_, born, _ := strings.Cut(marker, " ")
 		micros, err := strconv.ParseInt(born, 10, 64)
@@ -338,7 +349,7 @@ func remembering(ctx context.Context, admins []*redis.Client, prefix string, qua
 	return nil
 }
 
-// Remember makes new servers believe that they have been in use for long, so that they need no quarantine.
+// Remember backdates the epoch markers of new servers, so that they need no quarantine.
 func Remember(tb testing.TB, group *servertest.RedisGroup, prefix string) {
 	tb.Helper()
 	if err := remember(tb.Context(), group, prefix, time.Hour); err != nil {
@@ -346,7 +357,7 @@ func Remember(tb testing.TB, group *servertest.RedisGroup, prefix string) {
 	}
 }
 
-// remember makes servers believe that they remember the last while.
+// remember sets each server's epoch marker to the given time ago.
 func remember(ctx context.Context, group *servertest.RedisGroup, prefix string, while time.Duration) error {
 	return group.Each(func(s *servertest.Server) error {
 		server := redis.NewClient(&redis.Options{Addr: s.Addr})

@@ -17,8 +17,8 @@ import (
 	"github.com/locker/locker/internal/servertest"
 )
 
-// SentinelHarness is for a primary with two replicas, one of which must confirm each grant and each extension. So no lock is
-// held without a majority.
+// SentinelHarness returns a harness for a primary with two replicas. One replica must confirm each
+// grant and renewal, so a lock needs a majority.
 func SentinelHarness(tb testing.TB, group *servertest.SentinelGroup) conformance.Harness {
 	prefix := "conformance-" + rand.Text() + ":"
 	rawURL := group.URL + "?replicas=1&prefix=" + prefix
@@ -41,7 +41,10 @@ func SentinelHarness(tb testing.TB, group *servertest.SentinelGroup) conformance
 		}
 	}
 	h := conformance.Harness{
-		AtOnce: 8, // more only keep two processors busy
+		StrictLoad: true,
+		Records:    true,
+
+		AtOnce: 8, // more would saturate two CPUs
 		TTL:    1500 * time.Millisecond,
 		Open:   at.opener(rawURL),
 		Small:  at.opener(rawURL + "&pool_size=1"),
@@ -75,9 +78,11 @@ func SentinelHarness(tb testing.TB, group *servertest.SentinelGroup) conformance
 			return admin.Set(ctx, prefix+"{"+key+"}", released(token), time.Hour).Err()
 		},
 	}
-	// Not MoveLeader: for the second that Sentinels need to see that a replica was promoted, the old primary goes on extending.
+	// There is no MoveLeader: Sentinels take a second to notice that a replica was promoted, and
+	// the old primary renews locks meanwhile.
 	h.Cluster = conformance.Cluster{Leader: group.Primary, Election: 5 * time.Second}
-	// A replica that has not caught up yet confirms nothing: before the first one is hurt, and when one comes back, all have.
+	// A lagging replica confirms nothing. So wait for all replicas to catch up before the first
+	// fault, and whenever a member returns.
 	var hurt atomic.Int32
 	hurts := func(fault func(context.Context) error) func(context.Context) error {
 		return func(ctx context.Context) error {
@@ -103,7 +108,7 @@ func SentinelHarness(tb testing.TB, group *servertest.SentinelGroup) conformance
 	return h
 }
 
-// ClusterHarness is for a Redis Cluster of three primaries, each with a replica.
+// ClusterHarness returns a harness for a Redis Cluster of three primaries, each with a replica.
 func ClusterHarness(tb testing.TB, cluster *servertest.RedisCluster) conformance.Harness {
 	prefix := "conformance-" + rand.Text() + ":"
 	rawURL := cluster.URL + "?prefix=" + prefix
@@ -120,7 +125,10 @@ func ClusterHarness(tb testing.TB, cluster *servertest.RedisCluster) conformance
 		}
 	}
 	h := conformance.Harness{
-		AtOnce: 8, // more only keep two processors busy
+		StrictLoad: true,
+		Records:    true,
+
+		AtOnce: 8, // more would saturate two CPUs
 		TTL:    1500 * time.Millisecond,
 		Open:   at.opener(rawURL),
 		Small:  at.opener(rawURL + "&pool_size=1"),
@@ -150,8 +158,8 @@ func ClusterHarness(tb testing.TB, cluster *servertest.RedisCluster) conformance
 			return admin.Set(ctx, prefix+"{"+key+"}", released(token), time.Hour).Err()
 		},
 	}
-	// To the suite the cluster is one of its shards, whose primary leads, and one more replica. The other primaries lead, too: when
-	// one of them is down, other locks fail over.
+	// The suite sees one shard, whose primary is the leader, and one more replica. The other
+	// primaries are left out, because a fault in one would make other locks fail over.
 	members := []*servertest.Server{cluster.Members[0], cluster.Members[3], cluster.Members[4]}
 	h.Cluster = conformance.Cluster{
 		Asynchronous: true,
@@ -171,14 +179,14 @@ func ClusterHarness(tb testing.TB, cluster *servertest.RedisCluster) conformance
 	for _, m := range members {
 		h.Cluster.Members = append(h.Cluster.Members, conformance.Server{
 			Pause: m.Pause, Resume: m.Resume, Kill: m.Kill,
-			// One that has not caught up yet cannot take over.
+			// A lagging replica cannot take over.
 			Start: func(ctx context.Context) error { return errors.Join(m.Start(ctx), cluster.Complete(ctx)) },
 		})
 	}
 	return h
 }
 
-// DirectCluster is a client without redisbackend, to look behind it.
+// DirectCluster returns a plain cluster client, to inspect what the backend stores.
 func DirectCluster(tb testing.TB, cluster *servertest.RedisCluster) *redis.ClusterClient {
 	tb.Helper()
 	settings := &redis.ClusterOptions{Dialer: hostsOf(cluster.Members).config().Dial}

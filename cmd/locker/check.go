@@ -17,13 +17,14 @@ const checkHelp = `First reviews the server's settings, such as eviction, persis
 pooler and permissions. Then runs the conformance suite: partitions, hangs,
 lost replies, late requests, and killed or paused holders. Checks that would
 stop or restart the server are skipped. The exit code is 1 if a setting is
-unsafe or a check fails.
+unsafe or a check fails. A check that finds needless load on the server
+passes with a warning.
 
 The suite uses only keys that start with conformance/, and removes them.
 Records of released locks may remain for two minutes. A run takes about 30
-times the TTL, and up to 75 connections if locks are tied to sessions. A slow
-network or a busy machine can cause liveness failures: set CI=true to allow
-five times as much delay.
+times the TTL and at least 15 seconds, and up to 75 connections if locks are
+tied to sessions. A slow network or a busy machine can cause liveness
+failures: set CI=true to allow five times as much delay.
 
 Examples:
   locker check --review redis://db1:6379
@@ -46,6 +47,10 @@ func checkCommand() *cli.Command {
 				Name: "at-once", Destination: &h.AtOnce, Value: 4,
 				Usage: "run `N` checks at a time; fewer need fewer connections",
 			},
+			&durationFlag{
+				Name: "soak", Destination: &h.Soak,
+				Usage: "watch a lease for this long, to find a server that drops old ones",
+			},
 			&cli.BoolFlag{Name: "json", Usage: "print a line of JSON for each check, and one for the summary"},
 		},
 		Action: func(ctx context.Context, cmd *cli.Command) error {
@@ -57,6 +62,8 @@ func checkCommand() *cli.Command {
 				return usagef("--ttl %v: must be between 500ms and 1m", h.TTL)
 			case h.AtOnce < 1 || h.AtOnce > 64:
 				return usagef("--at-once %d: must be between 1 and 64", h.AtOnce)
+			case h.Soak < 0 || h.Soak > 7*day:
+				return usagef("--soak %v: must be between 0 and 7d", h.Soak)
 			}
 			r := &report{out: os.Stdout, began: time.Now(), asJSON: cmd.Bool("json")}
 			if cmd.Bool("review") {

@@ -18,6 +18,7 @@ type (
 		Class    string  `json:"class"`
 		Needs    string  `json:"needs"`
 		Retries  int     `json:"retries"`
+		Warning  string  `json:"warning"`
 	}
 	summaryJSON struct {
 		Passed       int              `json:"passed"`
@@ -49,13 +50,14 @@ type (
 		Fencing     string `json:"fencing"`
 		ReportsLoss bool   `json:"reports_loss"`
 		Labels      bool   `json:"labels"`
+		Shared      bool   `json:"shared"`
 	}
 )
 
 func newResultJSON(r conformance.Result) resultJSON {
 	return resultJSON{
 		Property: r.Row, Outcome: r.Outcome.String(), Seconds: r.Took.Seconds(), Clause: r.Clause,
-		Seen: r.Seen, Class: r.Class.String(), Needs: r.Needs, Retries: r.Retries,
+		Seen: r.Seen, Class: r.Class.String(), Needs: r.Needs, Retries: r.Retries, Warning: r.Warning,
 	}
 }
 
@@ -76,7 +78,7 @@ func (r *report) summaryJSON(caps locker.Capabilities) summaryJSON {
 			Backend: caps.Backend, MinTTL: caps.MinTTL.String(), Granularity: caps.Granularity.String(),
 			Expiry: caps.Expiry.String(), EarlyFree: caps.EarlyFree.String(), Fair: caps.Fair,
 			Notifies: caps.Notifies, Fallback: caps.Fallback.String(), Fencing: caps.Fencing.String(),
-			ReportsLoss: caps.ReportsLoss, Labels: caps.Labels,
+			ReportsLoss: caps.ReportsLoss, Labels: caps.Labels, Shared: caps.Shared,
 		},
 	}
 }

@@ -106,6 +106,8 @@ func (r *report) setStatus(text string) {
 // skipReason replaces the suite's reason, which is written for the author of a backend.
 func skipReason(result conformance.Result) string {
 	switch {
+	case result.Needs == "Records":
+		return "could create a table or a directory for job records"
 	case result.Needs != "" && result.Needs != "Process":
 		return "needs control of the server"
 	case strings.Contains(result.Seen, "not exercised"):
@@ -132,11 +134,17 @@ func (r *report) add(result conformance.Result) {
 		conformance.Failed:  red.paint(r.out, "FAILED "),
 		conformance.Skipped: faint.paint(r.out, "skipped"),
 	}[result.Outcome]
+	if result.Outcome == conformance.Passed && result.Warning != "" {
+		mark = "warning"
+	}
 	fmt.Fprintf(r.out, "%s  %3d/%d  %6.2f s  %s\n",
 		mark, len(r.results), conformance.Count(), result.Took.Seconds(), result.Row)
 	if result.Outcome == conformance.Failed || result.Retries > 0 {
 		seen := strings.ReplaceAll(strings.TrimSpace(result.Seen), "\n", "\n            ")
 		fmt.Fprintf(r.out, "    clause: %s\n    seen:   %s\n", result.Clause, seen)
+	}
+	if result.Warning != "" {
+		fmt.Fprintf(r.out, "    %s\n", printable(result.Warning))
 	}
 }
 

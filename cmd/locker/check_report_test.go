@@ -52,6 +52,10 @@ func TestCheckReport(t *testing.T) {
 			result: conformance.Result{Row: "crash", Outcome: conformance.Skipped, Needs: "Server.Crash"},
 			want:   []string{"skipped    1/", "crash (needs control of the server)"},
 		},
+		"skip for records": {
+			result: conformance.Result{Row: "record-fence", Outcome: conformance.Skipped, Needs: "Records"},
+			want:   []string{"record-fence (could create a table"},
+		},
 		"skip for the backend": {
 			result: conformance.Result{Row: "wake", Outcome: conformance.Skipped, Seen: "Capabilities.Notifies is false"},
 			want:   []string{"wake (not applicable to this backend)"},
@@ -63,6 +67,14 @@ func TestCheckReport(t *testing.T) {
 		"partial check": {
 			result: conformance.Result{Row: "tokens", Needs: "SeedToken"},
 			want:   []string{"1 passed, 0 failed, 0 skipped", "part of tokens (needs control of the server)"},
+		},
+		"warning": {
+			result: conformance.Result{Row: "load", Warning: "too many requests"},
+			want:   []string{"warning    1/", "load\n    too many requests", "1 passed"},
+		},
+		"warning in JSON": {
+			result: conformance.Result{Row: "load", Warning: "too many requests"}, asJSON: true,
+			want: []string{`"outcome":"passed"`, `"warning":"too many requests"`},
 		},
 		"violation": {
 			result: overlap, unsafe: true,

@@ -84,7 +84,7 @@ func TestCheckOnServers(t *testing.T) {
 	servertest.Long(t)
 	check := func(t *testing.T, url string) {
 		t.Parallel()
-		s := prepare(t, "/unused", "check", "--ttl", "500ms", url)
+		s := prepare(t, "/unused", "check", "--ttl", "1s", url)
 		s.Env = append(s.Env, "CI=true")
 		s.begin()
 		select {
@@ -92,7 +92,9 @@ func TestCheckOnServers(t *testing.T) {
 		case <-time.After(3 * time.Minute):
 		}
 		s.ends(0, ` 0 failed, `)
-		if s.err.Len() > 0 || regexp.MustCompile(`Harness|Capabilities|\.go:|steps of 0s`).Match(s.out.Bytes()) {
+		// A check that was repeated after a stall names the source of its failure.
+		report := regexp.MustCompile(`attempt \d failed: .*`).ReplaceAll(s.out.Bytes(), nil)
+		if s.err.Len() > 0 || regexp.MustCompile(`Harness|Capabilities|\.go:|steps of 0s`).Match(report) {
 			t.Errorf("got logs or internal names:\n%s", s.output())
 		}
 	}

@@ -25,6 +25,20 @@ func (r keyRecorder) Acquire(ctx context.Context, req locker.Request) (locker.Le
 	return r.Locker.Acquire(ctx, req)
 }
 
+// BatchLimit lets a Client batch its renewals, as it would without the recorder.
+func (r keyRecorder) BatchLimit(l locker.Locker) int {
+	batcher, ok := locker.As[locker.BatchExtender](r.Locker)
+	if outermost, _ := l.(keyRecorder); !ok || outermost.used != r.used {
+		return 0
+	}
+	return batcher.BatchLimit(r.Locker)
+}
+
+func (r keyRecorder) ExtendBatch(ctx context.Context, leases []locker.Lease) []locker.ExtendResult {
+	batcher, _ := locker.As[locker.BatchExtender](r.Locker)
+	return batcher.ExtendBatch(ctx, leases)
+}
+
 // remove deletes what the suite has left to expire, even if ctx is canceled.
 func (u *usedKeys) remove(ctx context.Context, admin locker.Locker) error {
 	breaker, ok := locker.As[locker.Breaker](admin)

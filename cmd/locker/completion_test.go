@@ -24,13 +24,16 @@ func TestCompletion(t *testing.T) {
 		t.Fatal(err)
 	}
 	for line, want := range map[string]string{
-		"locker help sh":      "show",
-		"locker show key --u": "--url",
-		"locker --v":          "--version",
-		"locker r":            "run",
-		"locker run --max":    "--max-hold",
-		"locker completion f": "fish",
-		"locker run -- bas":   "bash",
+		"locker help sh":                        "show",
+		"locker show key --u":                   "--url",
+		"locker --v":                            "--version",
+		"locker --url redis : //db r":           "run",
+		"locker --url = file : run --max":       "--max-hold",
+		"locker --verbose --url file: show --j": "--json",
+		"locker r":                              "run",
+		"locker run --max":                      "--max-hold",
+		"locker completion f":                   "fish",
+		"locker run -- bas":                     "bash",
 	} {
 		words := strings.Fields(line)
 		ask := fmt.Sprintf(`. "$0"; COMP_WORDS=(%s); COMP_CWORD=%d; _locker; printf '%%s\n' "${COMPREPLY[@]}"`, line, len(words)-1)
@@ -63,10 +66,10 @@ func TestCompletionZsh(t *testing.T) {
 	x := atTerminal(t, locks, zsh, "-f", "-i")
 	x.types("PS1='ready> '; fpath=(" + folder + " $fpath); PATH=" + folder + ":" + filepath.Dir(program) + ":$PATH; autoload -Uz compinit; compinit -u -D; echo set''up\n")
 	x.expect("setup\r\n")
-	for typed, want := range map[string]string{"r": "run", "run --max": "run --max-hold", "completion f": "completion fish", "run -- xyz": "run -- xyzzy"} {
+	for typed, want := range map[string]string{"ru": "run", "--url file: run --mi": "--url file: run --min-hold", "run --max": "run --max-hold", "completion f": "completion fish", "run -- xyz": "run -- xyzzy"} {
 		x.types("locker " + typed + "\t")
 		x.expect("locker " + want)
-		x.types("\x03")
+		x.types("\x15\n") // not Ctrl-C, which zsh drops while it finishes a completion
 		x.expect("ready> ")
 	}
 }
@@ -81,7 +84,7 @@ func TestCompletionFish(t *testing.T) {
 	if err := os.WriteFile(script, run(t, lockFolder(t), "completion", "fish").out.Bytes(), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	for typed, want := range map[string]string{"r": "run", "run --max": "--max-hold", "completion f": "fish", "run --key x -- lock": "locker"} {
+	for typed, want := range map[string]string{"r": "run", "--url file: sh": "show", "--url file: run --mi": "--min-hold", "run --max": "--max-hold", "completion f": "fish", "run --key x -- lock": "locker"} {
 		cmd := exec.CommandContext(t.Context(), fish, "--no-config", "-c", "source "+script+"; complete -C 'locker "+typed+"'")
 		cmd.Env = append(os.Environ(), "HOME="+t.TempDir(), "PATH="+filepath.Dir(program)+":"+os.Getenv("PATH"))
 		out, err := cmd.Output()

@@ -1,6 +1,7 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"log/slog"
 	"math/rand/v2"
@@ -15,6 +16,7 @@ import (
 	"github.com/locker/locker/internal/lockurl"
 
 	_ "github.com/locker/locker/filebackend"
+	_ "github.com/locker/locker/kubebackend"
 	_ "github.com/locker/locker/membackend"
 	_ "github.com/locker/locker/pgbackend"
 	_ "github.com/locker/locker/redisbackend"
@@ -40,22 +42,26 @@ func parseTarget(raw string) (target, error) {
 		return target{}, &locker.Error{Op: "open", Err: err}
 	}
 	for _, warning := range warnings {
-		warn("%s", warning)
+		advise("%s", warning)
 	}
 	return target{raw, parsed}, nil
 }
 
 // flagTarget returns the backend that --url or LOCKER_URL names, or else the default.
 func flagTarget(cmd *cli.Command) (target, error) {
-	switch env, inEnv := os.LookupEnv("LOCKER_URL"); {
-	case cmd.String("url") != "":
-		return parseTarget(cmd.String("url"))
-	case cmd.IsSet("url"):
-		return target{}, usagef(`--url is empty; name a server, or "file:" for locks on this host`)
-	case env != "":
-		return parseTarget(env)
-	case inEnv:
-		warn("LOCKER_URL is empty, so locks are local to this host")
+	env, inEnv := os.LookupEnv("LOCKER_URL")
+	if raw := cmp.Or(cmd.String("url"), env); raw != "" {
+		return parseTarget(raw)
+	}
+	if cmd.IsSet("url") {
+		return target{}, usagef(`--url is empty and LOCKER_URL names no backend; name a server, or "file:" for locks on this host`)
+	}
+	if inEnv {
+		report := advise
+		if cmd.Name == "run" { // a job on another host may hold the same key
+			report = warn
+		}
+		report("LOCKER_URL is empty, so locks are local to this host")
 	}
 	return parseTarget("file:")
 }
@@ -63,10 +69,10 @@ func flagTarget(cmd *cli.Command) (target, error) {
 // argumentTarget is like flagTarget, but also accepts the URL as the only argument.
 func argumentTarget(cmd *cli.Command) (target, error) {
 	switch {
-	case cmd.NArg() == 0:
-		return flagTarget(cmd)
-	case cmd.NArg() > 1 || cmd.String("url") != "":
+	case cmd.NArg() > 1, cmd.NArg() == 1 && cmd.String("url") != "":
 		return target{}, usagef("expected one URL")
+	case cmd.Args().First() == "":
+		return flagTarget(cmd)
 	}
 	return parseTarget(cmd.Args().First())
 }

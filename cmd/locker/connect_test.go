@@ -33,6 +33,19 @@ func TestWaitCoversConnecting(t *testing.T) {
 	patient.ends(0, "")
 }
 
+// Connecting takes longer than this wait, which must neither end the attempt nor be used up.
+func TestConnectingKeepsAShortWait(t *testing.T) {
+	t.Parallel()
+	files, err := parseTarget("file://" + lockFolder(t))
+	servertest.Must(t, err)
+	l, left, err := files.connect(t.Context(), nil, time.Nanosecond)
+	servertest.Must(t, err)
+	defer l.Close()
+	if left != time.Nanosecond {
+		t.Errorf("%v is left of the wait, want all of it", left)
+	}
+}
+
 func TestOutageDuringWait(t *testing.T) {
 	servertest.Long(t)
 	t.Parallel()

@@ -64,13 +64,23 @@ func TestCronRecipe(t *testing.T) {
 	}
 }
 
+// TestImportRecipe fails at the third page, and resumes there.
+func TestImportRecipe(t *testing.T) {
+	t.Parallel()
+	j := newRecorded(t)
+	j.write("import.sh", recipe(t, "Checkpoints"))
+	j.write("import-page", "#!/bin/sh\n[ $1 != 3 ] || ! mkdir failed 2>/dev/null || exit 9\necho $1\n")
+	j.prints(`locker run --key import --record -- ./import.sh`, 9, "1\n2\n")
+	j.prints(`locker run --key import --record -- ./import.sh`, 0, "3\n4\n5\n")
+}
+
 func TestHelp(t *testing.T) {
 	t.Parallel()
 	for want, lines := range map[string][]string{
 		"Exit codes:":        {"help", "--help", "-help", "-h"},
-		"--min-hold":         {"help run", "--help run", "run --help", "run -h", "run -help -- job"},
+		"--min-hold":         {"help run", "--help run", "run --help", "run -h", "run -help -- job", "help run --all", "-h run --all"},
 		"locker show report": {"show key --help"},
-		"linux/":             {"version", "--version", "-version", "--version run"},
+		"linux/":             {"version", "--version", "-version", "--version run", "version --short", "--version --short", "-version x -y"},
 	} {
 		for _, line := range lines {
 			run(t, "/unused", strings.Fields(line)...).ends(0, want)
@@ -90,7 +100,7 @@ func TestDocument(t *testing.T) {
 [Operating](operating.md) covers installation, signals, and recipes for cron, systemd, Kubernetes
 and Ansible.
 `
-	for _, name := range []string{"", " run", " show", " break", " check", " bench", " completion"} {
+	for _, name := range []string{"", " run", " show", " break", " checkpoint", " status", " reset", " check", " bench", " completion"} {
 		var help string
 		for line := range strings.Lines(run(t, "/unused", strings.Fields("help"+name)...).output()) {
 			if line = strings.TrimRight(line, " \n"); len(line) > 80 {

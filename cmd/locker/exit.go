@@ -5,10 +5,12 @@ import (
 	"errors"
 	"fmt"
 	"strings"
+	"syscall"
 
 	"github.com/urfave/cli/v3"
 
 	"github.com/locker/locker"
+	"github.com/locker/locker/cmd/locker/internal/supervise"
 )
 
 // The exit codes follow sysexits.h and the shell. The help text in main.go explains them.
@@ -43,24 +45,27 @@ func exitCode(err error) int {
 		return int(code)
 	}
 	if s, ok := errors.AsType[signalError](err); ok {
-		s.die()
+		supervise.Die(s.signal, s.childOnly)
 		return exitSignal + int(s.signal)
 	}
 	if _, ok := errors.AsType[usageError](err); ok {
 		printMessage("%v (see %s --help)", err, commandName)
 		return exitUsage
 	}
-	printMessage("%s", strings.ReplaceAll(err.Error(), "locker: ", ""))
+	printMessage("%s", describe(err))
 	if _, noHelpTopic := errors.AsType[cli.ExitCoder](err); noHelpTopic || isBadInput(err) {
 		return exitUsage
 	}
 	return exitUnavailable
 }
 
+// describe returns err's text without the library's name, with which every message starts.
+func describe(err error) string { return strings.ReplaceAll(err.Error(), "locker: ", "") }
+
 // isBadInput reports whether the URL, a flag or the lock directory must change before a retry.
 func isBadInput(err error) bool {
 	e, ok := errors.AsType[*locker.Error](err)
-	if !ok || isOutage(err) {
+	if !ok || isOutage(err) || errors.Is(err, syscall.ENOSPC) {
 		return false
 	}
 	return e.Op == "open" || e.Backend == "file" || e.Op == "acquire" && errors.Is(err, errors.ErrUnsupported)

@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"regexp"
-	"slices"
 	"strings"
 	"time"
 
@@ -16,14 +15,6 @@ func flagError(_ context.Context, cmd *cli.Command, err error, _ bool) error {
 	commandName = cmd.FullName()
 	text := strings.Replace(err.Error(), "flag provided but not defined:", "unknown flag", 1)
 	return usagef("%s", regexp.MustCompile(`flag -(\w[\w-])`).ReplaceAllString(text, "flag --$1"))
-}
-
-// checkSwitch refuses an empty value, as in --yes=$UNSET, which the parser takes for true.
-func checkSwitch(name string, args []string) error {
-	if slices.Contains(args, "--"+name+"=") || slices.Contains(args, "-"+name+"=") {
-		return usagef("--%s= must be followed by true or false", name)
-	}
-	return nil
 }
 
 // durationFlag is a flag whose value is parsed by parseDuration.

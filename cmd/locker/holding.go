@@ -42,7 +42,18 @@ func (h holding) holder() string {
 	return display(text)
 }
 
-// openToInspect opens the backend for show and break.
+// holders is like holder, but also counts the readers.
+func (h holding) holders() string {
+	switch h.Readers {
+	case 0:
+		return h.holder()
+	case 1:
+		return "1 reader: " + h.holder()
+	}
+	return fmt.Sprintf("%d readers, such as %s", h.Readers, h.holder())
+}
+
+// openToInspect opens the backend for the commands that must create nothing.
 func openToInspect(ctx context.Context, cmd *cli.Command) (locker.Locker, error) {
 	t, err := sharedTarget(cmd)
 	if err != nil {
@@ -88,9 +99,9 @@ func list(ctx context.Context, l locker.Locker) (all []holding, err error) {
 	return slices.CompactFunc(all, func(a, b holding) bool { return a.Key == b.Key }), err
 }
 
-// warnIfURL only warns, because a URL is a valid key.
-func warnIfURL(key string) {
+// adviseIfURL only advises, because a URL is a valid key.
+func adviseIfURL(key string) {
 	if lockurl.LooksLikeURL(key) {
-		warn("the argument is used as a key; did you mean --url %s?", key)
+		advise("the argument is used as a key; did you mean --url %s?", key)
 	}
 }

@@ -54,11 +54,6 @@ func TestBadInput(t *testing.T) {
 		{"run -- ./no-such-command", 127, "no such command"},
 		{"run -- " + noBit, 126, "permission denied"},
 		{"run -- " + noFormat, 126, "exec format error: a script must begin with #!"},
-		{"run --url= -- true", 64, "--url is empty"},
-		{"show --url=", 64, "--url is empty"},
-		{"break --url= k", 64, "--url is empty"},
-		{"check --url=", 64, "--url is empty"},
-		{"bench --url=", 64, "--url is empty"},
 		{"run --no-wait true -- echo job", 64, "write --no-wait=true"},
 		{"run --no-wait false --key k echo job", 64, "write --no-wait=false"},
 		{"run nightly -- true", 127, "did you mean --key nightly?"},
@@ -68,6 +63,7 @@ func TestBadInput(t *testing.T) {
 		{"run --key --ttl=5s -- true", 64, "--key has no value"},
 		{"run --key -- true", 64, "--key has no value"},
 		{"run --on-lost -n true", 64, "--on-lost has no value"},
+		{"show k --url", 64, "needs an argument"},
 		{"run --key", 64, "needs an argument"},
 		{"run --ttl 5min -- true", 64, "30s, 5m, 24h"},
 		{"run --wait 0 -- true", 64, "--no-wait"},
@@ -81,8 +77,31 @@ func TestBadInput(t *testing.T) {
 		{"run --permits 0 -- true", 64, "1 and 64"},
 		{"run --permits 2 --key " + strings.Repeat("k", 512) + " -- true", 64, "512"},
 		{"run --holder " + strings.Repeat("h", 1025) + " -- true", 64, "1024"},
+		{"run -s --permits 2 true", 64, "--shared cannot be combined with --permits"},
+		{"run -s --min-hold 1 true", 64, "--shared cannot be combined with --min-hold"},
+		{"run -s --once-per 1d true", 64, "one holder"},
+		{"run --shared= true", 64, "true or false"},
+		{"show --permits 2", 64, "requires a key"},
+		{"show k --permits 65", 64, "1 and 64"},
 		{"run --extra-key b -- true", 64, "requires --key"},
 		{"run --key a --extra-key= -- true", 64, "--extra-key is empty"},
+		{"run --recover= true", 64, "--recover is empty"},
+		{"run --recover --record true", 64, "--recover has no value"},
+		{"run --record= true", 64, "true or false"},
+		{"run --record=false --once-per 1d true", 64, "need the record"},
+		{"run --record --permits 2 true", 64, "one holder"},
+		{"run --once-per 1d --permits 2 true", 64, "one holder"},
+		{"run --once-per 0 true", 64, "at least 1s"},
+		{"run --time-zone UTC true", 64, "requires --once-per"},
+		{"run --once-per 1d --time-zone Mars/Base true", 64, "America/New_York"},
+		{"run --once-per 1d --time-zone= true", 64, "America/New_York"},
+		{"checkpoint", 64, "one value"},
+		{"checkpoint a b", 64, "one value"},
+		{"checkpoint 1", 64, "locker run --record"},
+		{"status", 64, "one key"},
+		{"status --max-age 0 k", 64, "positive"},
+		{"status " + strings.Repeat("k", 513), 64, "512"},
+		{"reset --yes= k", 64, "true or false"},
 		{"check file: file:", 64, "one URL"},
 		{"break --yes= k", 64, "true or false"},
 		{"run --no-wait= -- true", 64, "true or false"},
@@ -93,6 +112,7 @@ func TestBadInput(t *testing.T) {
 		{"show --url file://" + base + "/typo", 0, "no locks are held"},
 		{"break --yes --url file://" + base + "/typo free", 1, "free is free"},
 		{"check --ttl 1ms file:", 64, "--ttl 1ms"},
+		{"check --soak -1s file:", 64, "--soak -1s"},
 		{"check --at-once 0 file:", 64, "--at-once 0"},
 		{"check redis://127.0.0.1:1", 69, "refused"},
 		{"check nonsense", 64, "no scheme"},
@@ -137,9 +157,10 @@ func TestAcceptedInput(t *testing.T) {
 		{`locker run --ttl 30 --wait 10 printenv LOCKER_TTL`, 0, "30s\n", ""},
 		{`locker run --ttl 1d printenv LOCKER_TTL`, 0, "24h0m0s\n", ""},
 		{`locker run --no-wait true`, 0, "", ""},
-		{`locker run --wait 1ms true`, 0, "", ""},
+		{`locker run --wait 9500ms true`, 0, "", ""},
 		{`locker run --key ' a,b ' printenv LOCKER_KEY`, 0, " a,b \n", ""},
 		{`locker run --key=--no-wait printenv LOCKER_KEY`, 0, "--no-wait\n", ""},
+		{`locker run --key -- -- printenv LOCKER_KEY`, 0, "--\n", ""},
 		{`locker run printenv LOCKER_KEY`, 0, "printenv LOCKER_KEY\n", ""},
 
 		// The child's arguments arrive unchanged.
@@ -147,6 +168,13 @@ func TestAcceptedInput(t *testing.T) {
 		{`locker run -- echo -- a --`, 0, "-- a --\n", ""},
 		{`locker run echo '' ' -- ' a`, 0, "  --  a\n", ""},
 		{`locker run echo --generate-shell-completion`, 0, "--generate-shell-completion\n", ""},
+		{`locker run --key k printf '[%s]' '' -h`, 0, "[][-h]", ""},
+		{`locker run --key k echo '' -h`, 0, " -h\n", ""},
+		{`locker run --key k echo '' --verbose`, 0, " --verbose\n", ""},
+		{`locker run --key k echo '' false --wait 5s -n=false`, 0, " false --wait 5s -n=false\n", ""},
+		{`locker run --key k echo ' ' --url x`, 0, "  --url x\n", ""},
+		{`locker run -nE 3 echo ' --' a`, 0, " -- a\n", ""},
+		{`LOCKER_COMPLETING=1 locker run echo a`, 0, "a\n", ""},
 
 		// The flags of flock.
 		{`locker run --key held -n echo job`, 75, "", "unless renewed); echo was not started"},
@@ -155,15 +183,27 @@ func TestAcceptedInput(t *testing.T) {
 		{`locker run --key held -nE 0 echo job`, 0, "", ""},
 		{`locker run -E 0 -c 'echo "a  b"; exit 75'`, 75, "a  b\n", ""},
 
-		// Probable mistakes that are valid all the same.
-		{`locker run echo -- job`, 0, "-- job\n", "did you mean --key echo?"},
-		{`locker run --key k echo a -- job`, 0, "a -- job\n", `warning: running "echo"`},
-		{`locker run --key --odd printenv LOCKER_KEY`, 0, "--odd\n", "warning: using"},
-		{`locker run --key held --key b printenv LOCKER_KEY`, 0, "b\n", "--extra-key"},
-		{`locker run --url "$LOCKER_URL/\$dir" --key k true`, 0, "", "warning: the URL's path contains"},
-		{`locker show redis://127.0.0.1:1`, 1, "is free", "did you mean --url"},
-		{`LOCKER_URL= locker show never-held`, 1, "is free", "local to this host"},
+		// An empty URL falls back to the variable, but not to local locks.
+		{`locker run --url '' --key held -n true`, 75, "", "is held by"},
+		{`locker show --url= held`, 0, "TOKEN", ""},
+		{`locker check --review ''`, 0, "\n", ""},
+		{`LOCKER_URL= locker run --url '' true`, 64, "", "--url is empty"},
+		{`unset LOCKER_URL; locker show --url ''`, 64, "", "--url is empty"},
 
+		// A risk of two holders is reported without a terminal.
+		{`locker run --key -n printenv LOCKER_KEY`, 0, "-n\n", "also a flag"},
+		{"locker run -n --key 'held\r' printenv LOCKER_KEY", 0, "held\r\n", "carriage return"},
+		{"locker run --key k --extra-key 'b\r' true", 0, "", "carriage return"},
+		{"locker run true 'a\r'", 0, "", "carriage return"},
+		{"locker show 'held\r'", 1, "is free", "carriage return"},
+		{`LOCKER_URL= locker run --key locker-test-$$ true`, 0, "", "local to this host"},
+
+		{`locker run --key -s --holder -s --extra-key --shared printenv LOCKER_KEY`, 0, "-s\n", ""},
+		{`locker run --key k echo -s --shared`, 0, "-s --shared\n", ""},
+
+		{`locker show ''`, 64, "", "the key is empty"},
+		{`locker show ' -x'`, 1, " -x is free", ""},
+		{`locker show -1 --json`, 1, "[]", ""},
 		{`locker show held --json`, 0, `"key": "held"`, ""},
 		{`locker show help`, 1, "help is free", ""},
 		{`locker show -- --json`, 1, "--json is free", ""},
@@ -177,6 +217,28 @@ func TestAcceptedInput(t *testing.T) {
 			t.Errorf("%s: got %d, %q, %q; want %d, %q, %q", c.script, s.code(), &s.out, &s.err, c.code, c.stdout, c.stderr)
 		}
 	}
+}
+
+// Probable mistakes that are valid all the same get advice, which a script sees only on request.
+func TestAdvice(t *testing.T) {
+	t.Parallel()
+	locks := lockFolder(t)
+	for args, advice := range map[string]string{
+		`run echo -- job`:                          "did you mean --key echo?",
+		`run --key k echo a -- job`:                `warning: running "echo"`,
+		`run --key --odd true`:                     "warning: using",
+		`run --key a --key b true`:                 "--extra-key",
+		`run --url file://` + locks + `/$dir true`: "the URL's path contains",
+		`show redis://127.0.0.1:1`:                 "did you mean --url",
+	} {
+		quiet := run(t, locks, strings.Fields(args)...)
+		if quiet.err.Len() > 0 {
+			t.Errorf("%s printed %q without a terminal", args, &quiet.err)
+		}
+		run(t, locks, strings.Fields("--verbose "+args)...).ends(quiet.code(), advice)
+		atTerminal(t, locks, program, strings.Fields(args)...).expect(advice)
+	}
+	run(t, locks, "check", "--review", "file://"+locks+"/$dir").ends(0, "the URL's path contains")
 }
 
 func TestParseDuration(t *testing.T) {
@@ -292,6 +354,23 @@ func TestDamagedState(t *testing.T) {
 		s.ends(64, "then delete the file")
 		return strings.Contains(s.out.String(), "whole")
 	})
+}
+
+// A full disk is an outage, not a configuration error.
+func TestFullDisk(t *testing.T) {
+	t.Parallel()
+	for when, before := range map[string]string{"at open": ":", "at acquire": "locker run true"} {
+		locks := t.TempDir()
+		script := `mount -t tmpfs -o size=64k tmpfs "$0" || exit 99; ` + before + `; cat /dev/zero >"$0/filler" 2>/dev/null; locker run true`
+		s := shell(t, locks, `unshare --user --map-root-user --mount true || exit 99
+			exec unshare --user --map-root-user --mount sh -c '`+script+`' `+locks)
+		if s.code() == 99 {
+			t.Skipf("cannot mount a small file system: %s", s.output())
+		}
+		if s.code() != exitUnavailable || !strings.Contains(s.output(), "space") {
+			t.Errorf("%s: got %d, %q; want 69 and the cause", when, s.code(), s.output())
+		}
+	}
 }
 
 func TestIsBadInput(t *testing.T) {

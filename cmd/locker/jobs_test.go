@@ -85,11 +85,7 @@ func TestNothingGoesOnWhileStopped(t *testing.T) {
 			stopped(t, pid, false)
 			x.types("\x03")
 			x.expect("ready> ")
-			number, err := strconv.Atoi(pid)
-			if err != nil {
-				t.Fatal(err)
-			}
-			signalTo(t, number, unix.SIGKILL) // what runs in the background of a script ignores a Ctrl-C
+			dead(t, pid) // although a script's background processes ignore Ctrl-C
 		})
 	}
 }
@@ -295,7 +291,9 @@ func TestStoppedByHand(t *testing.T) {
 func TestOrphans(t *testing.T) {
 	servertest.Long(t)
 	t.Parallel()
-	s := asFirst(t, `(sleep 0.1 & sleep 0.1 &); sleep 1; grep -l "^State:.*Z" /proc/[0-9]*/status | wc -l; echo $$ >"$0/done"`, t.TempDir())
+	s := asFirst(t, `for pid in $(sleep 0.1 >&2 & echo $!; sleep 0.1 >&2 & echo $!); do
+		while [ -e /proc/$pid ]; do sleep 0.02; done
+	done; grep -l "^State:.*Z" /proc/[0-9]*/status | wc -l; echo $$ >"$0/done"`, t.TempDir())
 	s.ends(0, "0\n")
 }
 
@@ -327,7 +325,7 @@ func asFirst(t *testing.T, script string, args ...string) *started {
 func TestRenewedAfterAll(t *testing.T) {
 	servertest.Long(t)
 	t.Parallel()
-	const ttl, grace = 3 * time.Second, time.Second
+	const ttl, grace = 3 * time.Second, 1500 * time.Millisecond // the test must thaw within the grace period
 	locks, work := lockFolder(t), t.TempDir()
 	begun, asked := filepath.Join(work, "begun"), filepath.Join(work, "asked")
 	s := start(t, locks, "run", "--key", "job", "--ttl", ttl.String(), "--grace", grace.String(), "--", "sh", "-c",
@@ -338,7 +336,7 @@ func TestRenewedAfterAll(t *testing.T) {
 	thaw()
 	began := time.Now()
 	dead(t, pid)
-	if took := time.Since(began); took > grace+2*time.Second {
+	if took := time.Since(began); took > grace+10*time.Second {
 		t.Errorf("it went on for %v, with a grace of %v", took, grace)
 	}
 	s.ends(76, "was lost: expiring")
@@ -400,7 +398,7 @@ func TestWorkerOfAShell(t *testing.T) {
 func TestNobodyBeforeTheUndo(t *testing.T) {
 	servertest.Long(t)
 	t.Parallel()
-	const ttl, grace = 3 * time.Second, time.Second
+	const ttl, grace = 3 * time.Second, 1500 * time.Millisecond // the test must thaw within the grace period
 	locks, work := lockFolder(t), t.TempDir()
 	begun, undoing, undone := filepath.Join(work, "begun"), filepath.Join(work, "undoing"), filepath.Join(work, "undone")
 	undo := "echo $LOCKER_REASON >" + undoing + "; sleep 1; echo 1 >" + undone

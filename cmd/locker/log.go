@@ -14,6 +14,7 @@ import (
 func silenceClientLibraries() { logging.Disable() }
 
 // warningHandler is a [slog.Handler] that prints the library's warnings like the command's own.
+// Those that name a key report a failure of this run. The others describe the server, and are advice.
 type warningHandler struct {
 	printed *atomic.Int64 // the number of warnings
 	attrs   []slog.Attr
@@ -35,11 +36,15 @@ func (h warningHandler) Handle(_ context.Context, record slog.Record) error {
 		return nil
 	}
 	var details []string
+	report := advise
 	for _, attr := range slices.Concat(h.attrs, slices.Collect(record.Attrs)) {
 		switch attr.Key {
 		case "component": // etcd's client logs every retry
 			return nil
 		case "backend": // there is only one
+		case "key":
+			report = warn
+			fallthrough
 		default:
 			details = append(details, attr.String())
 		}
@@ -48,6 +53,6 @@ func (h warningHandler) Handle(_ context.Context, record slog.Record) error {
 		record.Message += " (" + strings.Join(details, ", ") + ")"
 	}
 	h.printed.Add(1)
-	warn("%s", record.Message)
+	report("%s", record.Message)
 	return nil
 }

@@ -1,5 +1,5 @@
-// Command locker runs a command under a distributed lock. It also shows and breaks locks, and checks
-// and measures lock servers. Run "locker help" or see docs/command.md.
+// Command locker runs a command under a distributed lock. It also shows and breaks locks, reports
+// on jobs, and checks and measures lock servers. Run "locker help" or see docs/command.md.
 package main
 
 import (
@@ -27,12 +27,16 @@ Without a URL, locks are kept in this user's directory on this host.
 Durations are written like 500ms, 30s, 5m, 1h30m or 2d. A bare number means
 seconds. Flags take one dash or two.
 
+Advice about probable mistakes is printed on a terminal, with --verbose, and
+by check. Failures, and anything that risks two holders, are always printed.
+
 Exit codes:
-  1    show: the lock is free; break: no lock was broken; check: a failure
+  1    show: the lock is free; break, reset: nothing was changed;
+       status: no record, or no recent success; check: a failure
   64   invalid arguments, URL, credentials, lock directory or state file
-  69   the server is unavailable, or another error occurred
-  75   run: the lock is held, so the command was not started
-  76   run: the lock was lost
+  69   the server is unavailable, the disk is full, or another error occurred
+  75   run, reset: the lock is held; run: the period is done
+  76   run, checkpoint: the lock was lost
   126  run: the command cannot be executed
   127  run: the command was not found
 
@@ -48,10 +52,23 @@ func main() {
 	// Help prints a flag's description below its names, to fit 80 columns.
 	oneLine := cli.FlagStringer
 	cli.FlagStringer = func(f cli.Flag) string { return strings.Replace(oneLine(f), "\t", "\n", 1) }
-	os.Exit(exitCode(rootCommand().Run(ctx, os.Args)))
+	os.Exit(exitCode(dispatch(ctx, os.Args[1:])))
 }
 
-func rootCommand() *cli.Command {
+func dispatch(ctx context.Context, args []string) error {
+	var line commandLine
+	root := rootCommand(&line)
+	if root.EnableShellCompletion = isCompletionRequest(args); root.EnableShellCompletion {
+		args = completionRequest(root, args)
+	} else {
+		line = splitCommandLine(root, args)
+		args = line.forParser()
+	}
+	return root.Run(ctx, append([]string{root.Name}, args...))
+}
+
+// rootCommand defines the commands. They read line when they run.
+func rootCommand(line *commandLine) *cli.Command {
 	root := &cli.Command{
 		Name:        "locker",
 		Usage:       "run commands under distributed locks",
@@ -59,31 +76,31 @@ func rootCommand() *cli.Command {
 		Description: overview,
 		Flags: []cli.Flag{
 			&cli.StringFlag{Name: "url", Usage: "the backend's `URL`", DefaultText: `$LOCKER_URL, or else "file:"`},
+			&cli.BoolFlag{Name: "verbose", Usage: "print advice even if standard error is not a terminal"},
 			&cli.BoolFlag{Name: "version", Usage: "print the version", Local: true},
 		},
 		Commands: []*cli.Command{
-			runCommand(), showCommand(), breakCommand(), checkCommand(), benchCommand(), completionCommand(),
+			runCommand(line), showCommand(), breakCommand(line),
+			checkpointCommand(line), statusCommand(), resetCommand(line),
+			checkCommand(), benchCommand(), completionCommand(),
 			{Name: "version", Usage: "print the version", Action: printVersion},
 			helpCommand(),
 		},
-		Action:                withoutCommand,
-		HideHelpCommand:       true, // the built-in one would capture "locker show help"
-		EnableShellCompletion: os.Getenv(completing) != "",
-		OnUsageError:          flagError,
-		ExitErrHandler:        func(context.Context, *cli.Command, error) {}, // see exitCode
+		Action:          withoutCommand,
+		HideHelpCommand: true, // the built-in one would capture "locker show help"
+		OnUsageError:    flagError,
+		ExitErrHandler:  func(context.Context, *cli.Command, error) {}, // see exitCode
 	}
 	for _, c := range root.Commands {
 		c.OnUsageError = flagError
 		c.Before = beforeCommand
-		c.CommandNotFound = func(ctx context.Context, _ *cli.Command, _ string) { // "show KEY --help"
-			_ = cli.ShowCommandHelp(ctx, root, c.Name)
-		}
 	}
 	return root
 }
 
 func beforeCommand(ctx context.Context, cmd *cli.Command) (context.Context, error) {
 	commandName = cmd.FullName()
+	showAdvice = cmd.Bool("verbose") || cmd.Name == "check" || isTerminal(os.Stderr)
 	if cmd.Root().Bool("version") {
 		return ctx, cmp.Or[error](printVersion(ctx, cmd), exitError(exitOK))
 	}

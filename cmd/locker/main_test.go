@@ -15,6 +15,8 @@ import (
 	"syscall"
 	"testing"
 	"time"
+
+	"github.com/locker/locker/internal/servertest"
 )
 
 // program is the built command, which all tests run.
@@ -59,6 +61,10 @@ func build(path string, flags ...string) error {
 	}
 	return nil
 }
+
+// noGrace is for a run whose short TTL must not expire. With the default grace period, a renewal
+// that is late by a third of the TTL already stops the command.
+const noGrace = "--grace=1ms"
 
 // started is a command that runs.
 type started struct {
@@ -134,14 +140,7 @@ func run(t testing.TB, folder string, args ...string) *started {
 	return s
 }
 
-func eventually(t testing.TB, what string, cond func() bool) {
-	t.Helper()
-	for over := time.Now().Add(20 * time.Second); !cond(); time.Sleep(3 * time.Millisecond) {
-		if time.Now().After(over) {
-			t.Fatalf("still not true: %s", what)
-		}
-	}
-}
+var eventually = servertest.Eventually
 
 // exists waits for a file that a command makes, and returns what is in it.
 func exists(t testing.TB, path string) string {

@@ -6,25 +6,15 @@ import (
 	"fmt"
 	"io"
 	"os"
-	"strconv"
 	"strings"
 	"sync"
 	"time"
 	"unicode"
 	"unicode/utf16"
-
-	"github.com/locker/locker/internal/lockurl"
 )
 
 // commandName prefixes messages. It is set before a command starts.
 var commandName = "locker"
-
-// derivedKey shortens a key made from the job's arguments, any of which may be a secret.
-var derivedKey = strings.NewReplacer()
-
-func hideArguments(key, program string) {
-	derivedKey = strings.NewReplacer(escape(key), program+" ...", key, program+" ...")
-}
 
 // printMessage prints one line on standard error.
 func printMessage(format string, args ...any) {
@@ -33,7 +23,8 @@ func printMessage(format string, args ...any) {
 }
 
 // warned holds the warnings printed so far, because opening a backend repeats those about its URL.
-var warned sync.Map
+// withheld holds the advice that was not printed.
+var warned, withheld sync.Map
 
 func warn(format string, args ...any) {
 	text := fmt.Sprintf(format, args...)
@@ -42,25 +33,33 @@ func warn(format string, args ...any) {
 	}
 }
 
-// redactArgs hides the passwords of the arguments that text repeats. Redacting all of text would
-// garble advice such as "write redis://:PASSWORD@host".
-func redactArgs(text string, args []string) string {
-	for _, arg := range args {
-		arg = strings.TrimLeft(strings.TrimSpace(arg), "-")
-		name, value, _ := strings.Cut(arg, "=")
-		for _, part := range []string{arg, value, name} {
-			if safe := lockurl.Redact(part); safe != part {
-				text = strings.NewReplacer(escape(part), escape(safe), part, safe).Replace(text)
-			}
-		}
+// showAdvice reports whether advice is printed. It is set before a command starts.
+var showAdvice bool
+
+// advise warns about something that may be intended. Advice is off in scripts, because cron mails
+// whatever a job prints.
+func advise(format string, args ...any) {
+	if showAdvice {
+		warn(format, args...)
+	} else {
+		withheld.Store(fmt.Sprintf(format, args...), nil)
 	}
-	return text
 }
 
-// escape returns s as %q prints it, without the quotes.
-func escape(s string) string {
-	quoted := strconv.Quote(s)
-	return quoted[1 : len(quoted)-1]
+// printWithheld prints the advice so far, for when part of it turns out to describe a real risk.
+func printWithheld() {
+	for text := range withheld.Range {
+		warn("%s", text)
+	}
+}
+
+// noteKey prepares for messages about a key that the user has named.
+func noteKey(key string) {
+	noteName(key)
+	if strings.HasSuffix(key, "\r") {
+		warn("the key %q ends in a carriage return, so it names another lock than the key without it; "+
+			"check the script's line endings", key)
+	}
 }
 
 // printable replaces the characters with which text could control a terminal.
@@ -74,7 +73,7 @@ func printable(text string) string {
 }
 
 // display prepares a key or a label, which any client may have written, for a terminal.
-func display(text string) string { return printable(lockurl.Redact(text)) }
+func display(text string) string { return printable(maskURLs(text)) }
 
 // printJSON also escapes the control characters that JSON allows but terminals interpret.
 func printJSON(w io.Writer, value any, indent string) error {
@@ -100,10 +99,10 @@ func printJSON(w io.Writer, value any, indent string) error {
 // longWait is how long a wait lasts before it is explained.
 const longWait = time.Second
 
-// afterLongWait calls explain after longWait, if standard error is a terminal.
+// afterLongWait calls explain after longWait, if advice is printed.
 func afterLongWait(explain func(context.Context)) (stop func()) {
 	return background(func(ctx context.Context) {
-		if isTerminal(os.Stderr) && sleep(ctx, longWait) {
+		if showAdvice && sleep(ctx, longWait) {
 			explain(ctx)
 		}
 	})

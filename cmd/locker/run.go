@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"maps"
 	"os"
 	"os/exec"
 	"slices"
@@ -15,41 +16,49 @@ import (
 	"time"
 
 	"github.com/locker/locker"
+	"github.com/locker/locker/cmd/locker/internal/supervise"
 )
 
 // job is one invocation of run.
 type job struct {
 	runOptions
-	signals  signalQueue
+	signals  supervise.Signals
 	warnings atomic.Int64      // how many the library has logged
 	expiring chan *locker.Lock // receives a lock whose grace period has begun
 
 	locks   []*locker.Lock // in the order of keys; nil until all are held
 	granted time.Time      // when all were held
-	exit    childExit
-}
+	exit    childExit      // of the last child
+	started bool           // the command has been started
 
-// childExit describes how the child ended.
-type childExit struct {
-	status      error        // nil, an exitError or a signalError
-	err         error        // why the child could not be started
-	expiring    *locker.Lock // set if the child was terminated because this lock's renewals failed
-	interrupted bool         // the user or a supervisor asked for the end
+	recordEnv map[string]string // the variables that describe a recorded run
+	succeeded bool              // a success has been recorded
 }
 
 func newJob(o runOptions) *job {
-	return &job{runOptions: o, signals: catchSignals(), expiring: make(chan *locker.Lock, 1)}
+	return &job{runOptions: o, signals: supervise.CatchSignals(), expiring: make(chan *locker.Lock, 1)}
 }
 
 func (j *job) run(ctx context.Context, t target) error {
 	logger := slog.New(warningHandler{printed: &j.warnings})
-	stop := j.signals.handle(func(err error) { os.Exit(exitCode(err)) }) // there is nothing to release yet
+	stop := j.handleSignals(func(err error) { os.Exit(exitCode(err)) }) // there is nothing to release yet
 	l, wait, err := t.connect(ctx, logger, j.wait)
 	stop()
 	if err != nil {
 		return err
 	}
 	defer l.Close()
+	if l.Capabilities().EarlyFree&locker.EarlyFreeEviction != 0 { // a lock can be granted twice
+		printWithheld()
+	}
+	if caps := l.Capabilities(); j.shared && !caps.Shared {
+		return usagef("--shared: the %s backend has no shared locks", caps.Backend)
+	}
+	if j.record {
+		if err := j.checkRecords(ctx, l); err != nil {
+			return err
+		}
+	}
 	client, err := locker.New(l, j.clientOptions(logger, wait)...)
 	if err != nil {
 		return usageError{err}
@@ -66,6 +75,9 @@ func (j *job) clientOptions(logger *slog.Logger, wait time.Duration) []locker.Op
 		locker.WithHolder(j.label()),
 		locker.WithPermits(j.permits),
 		locker.WithLogger(logger),
+	}
+	if j.shared {
+		options = append(options, locker.WithShared())
 	}
 	if j.noWait {
 		options = append(options, locker.WithNoWait())
@@ -94,19 +106,25 @@ func (j *job) noteExpiring(lock *locker.Lock) {
 func (j *job) hold(ctx context.Context, client *locker.Client) error {
 	ctx, interrupt := context.WithCancelCause(ctx)
 	defer interrupt(nil)
-	stopSignals, stopNotice := j.signals.handle(interrupt), j.explainWait(client.Locker())
+	stopSignals, stopNotice := j.handleSignals(interrupt), j.explainWait(client.Locker())
 	endWait := func() {
 		stopNotice()
 		stopSignals()
 	}
 	compensated := false
-	err := client.DoAll(ctx, j.keys(), func(_ context.Context, locks map[string]*locker.Lock) error {
+	err := client.DoAll(ctx, j.keys(), func(held context.Context, locks map[string]*locker.Lock) error {
 		if endWait(); ctx.Err() != nil {
 			return ctx.Err()
 		}
 		j.granted = time.Now()
-		j.setLocks(locks)
-		j.exit = j.supervise()
+		for _, key := range j.keys() {
+			j.locks = append(j.locks, locks[key])
+		}
+		if j.record {
+			j.runRecorded(held, client)
+		} else {
+			j.runProgram()
+		}
 		// Compensate before the release, so that nobody else starts first if renewals recover.
 		if lock := j.exit.expiring; lock != nil && j.valid() {
 			j.compensate(lock.Key(), lock.Token(), "expiring")
@@ -121,8 +139,10 @@ func (j *job) hold(ctx context.Context, client *locker.Client) error {
 		return context.Cause(ctx)
 	case j.locks == nil:
 		return j.notAcquired(err)
+	case j.succeeded: // a later loss must not undo the work
+		return nil
 	case j.exit.err != nil:
-		return cannotRun(j.argv[0], j.exit.err, "")
+		return cannotRun(j.exit.program, j.exit.err, "")
 	case compensated:
 		return exitError(exitLost)
 	case isLost:
@@ -132,16 +152,14 @@ func (j *job) hold(ctx context.Context, client *locker.Client) error {
 	return j.exit.status
 }
 
-// setLocks records the locks. One may have entered its grace period during the wait for another,
-// which matters only if it has not been renewed since.
-func (j *job) setLocks(byKey map[string]*locker.Lock) {
+// recheckExpiring prepares for a child. A lock may have entered its grace period before, such as
+// during the wait for another, which matters only if it has not been renewed since.
+func (j *job) recheckExpiring() {
 	select {
 	case <-j.expiring:
 	default:
 	}
-	for _, key := range j.keys() {
-		lock := byKey[key]
-		j.locks = append(j.locks, lock)
+	for _, lock := range j.locks {
 		if time.Until(lock.Deadline()) <= j.grace {
 			j.noteExpiring(lock)
 		}
@@ -179,7 +197,7 @@ func (j *job) awaited(ctx context.Context, l locker.Locker) string {
 	case isOutage(err):
 		return "the server, which is unavailable"
 	case err == nil && h.held():
-		return fmt.Sprintf("%q, which is held by %s", j.key, h.holder())
+		return fmt.Sprintf("%q, which is held by %s", j.key, h.holders())
 	}
 	return strconv.Quote(j.key)
 }
@@ -211,23 +229,24 @@ func (j *job) conflict(held *locker.HeldError) string {
 	return text
 }
 
-// compensate reports a loss and runs --on-lost.
+// compensate reports a loss and runs --on-lost, unless the command has not been started.
 func (j *job) compensate(key string, token uint64, reason string) {
 	printMessage("the lock %q (token %d) was lost: %s", key, token, reason)
-	if j.onLost == "" {
+	if j.onLost == "" || !j.started {
 		return
 	}
 	undo := exec.Command("sh", "-c", j.onLost) //nolint:noctx // nothing may cut it short
 	undo.Stdin, undo.Stdout, undo.Stderr = os.Stdin, os.Stdout, os.Stderr
 	undo.Env = append(j.environment(), "LOCKER_REASON="+reason, "LOCKER_LOST_KEY="+key)
-	defer j.signals.handle(func(error) { j.exit.interrupted = true })() // Ctrl-Z must still stop locker
+	defer j.handleSignals(func(err error) { j.exit.interrupt = err })() // Ctrl-Z must still stop locker
 	if err := undo.Run(); err != nil {
 		printMessage("--on-lost: %v", err)
 	}
 }
 
 // environment returns the child's environment. It removes the variables of an enclosing run,
-// because many programs use the first of two values.
+// because many programs use the first of two values. A run without a record keeps those of an
+// enclosing record, so that its command can save that job's checkpoints.
 func (j *job) environment() []string {
 	var tokens []string
 	for _, lock := range j.locks {
@@ -240,9 +259,11 @@ func (j *job) environment() []string {
 		"LOCKER_TOKENS": strings.Join(tokens, " "),
 		"LOCKER_TTL":    j.ttl.String(),
 	}
+	maps.Copy(own, j.recordEnv)
 	env := slices.DeleteFunc(os.Environ(), func(v string) bool {
 		name, _, _ := strings.Cut(v, "=")
-		return own[name] != "" || name == "LOCKER_REASON" || name == "LOCKER_LOST_KEY"
+		_, replaced := own[name]
+		return replaced || name == "LOCKER_REASON" || name == "LOCKER_LOST_KEY"
 	})
 	for name, value := range own {
 		env = append(env, name+"="+value)

@@ -10,98 +10,75 @@ import (
 	"strings"
 	"syscall"
 
-	"github.com/urfave/cli/v3"
-
 	"github.com/locker/locker/internal/lockurl"
 )
 
-// commandLine holds the arguments of run as they were typed. It detects mistakes that parse
-// correctly, but would run the wrong program or take the wrong lock.
-type commandLine struct {
-	cmd   *cli.Command
-	flags []string // everything before the child's name, including "--"
-	argv  []string
-}
+// The checks in this file detect mistakes that parse correctly, but would run the wrong program or
+// take the wrong lock.
 
-func splitCommandLine(cmd *cli.Command) commandLine {
-	all := cmd.Root().Args().Tail()
-	start := len(all) - cmd.NArg()
-	if !slices.Equal(all[start:], cmd.Args().Slice()) {
-		start-- // the parser dropped the child's own "--", as in "run rm -- file"
-	}
-	return commandLine{cmd, all[:start], all[start:]}
-}
-
-// lastFlag returns the word before the child's name.
-func (c commandLine) lastFlag() string {
-	if len(c.flags) == 0 {
-		return ""
-	}
-	return c.flags[len(c.flags)-1]
-}
-
-// lookup reports whether word is exactly a flag's name, and whether that flag takes a value.
-func (c commandLine) lookup(word string) (isFlag, takesValue bool) {
-	name := strings.TrimLeft(word, "-")
-	for _, f := range slices.Concat(c.cmd.Flags, c.cmd.Root().Flags) {
-		if name != word && slices.Contains(f.Names(), name) {
-			_, isBool := f.(*cli.BoolFlag)
-			return true, !isBool
-		}
-	}
-	return false, false
-}
-
-func (c commandLine) check() error {
-	if err := cmp.Or(c.checkValues(), checkSwitch("no-wait", c.flags)); err != nil {
+func (c commandLine) checkRun() error {
+	if err := cmp.Or(c.checkValues(), c.checkSwitch("no-wait"), c.checkSwitch("shared"), c.checkSwitch("s")); err != nil {
 		return err
 	}
-	afterFlag, _ := c.lookup(c.lastFlag())
+	argv := c.operands
 	switch {
-	case c.cmd.IsSet("command") && len(c.argv) > 0:
+	case c.command.IsSet("command") && len(argv) > 0:
 		return usagef("-c takes one argument and replaces the command; put the script in quotes")
-	case strings.TrimSpace(c.cmd.String("command")) == "" && len(c.argv) == 0:
+	case strings.TrimSpace(c.command.String("command")) == "" && len(argv) == 0:
 		return usagef("missing command; write it after --, as in: locker run -- sleep 1")
-	case afterFlag && len(c.argv) > 1 && (c.argv[0] == "true" || c.argv[0] == "false"):
-		return usagef("%[2]q would run as the command; write %[1]s=%[2]s", c.lastFlag(), c.argv[0])
+	case c.dashes || len(c.options) == 0 || len(argv) < 2 || argv[0] != "true" && argv[0] != "false":
+		return nil
+	}
+	if last := c.options[len(c.options)-1]; last.value == nil && !strings.Contains(last.word, "=") {
+		return usagef("%[2]q would run as the command; write %[1]s=%[2]s", last.word, argv[0])
 	}
 	return nil
 }
+
+// reservedKeys are the flags that --key never takes as its value. The list must not grow: any other
+// word, such as "-n", may be the key of an existing lock.
+var reservedKeys = []string{"url", "key", "ttl", "wait", "no-wait", "max-hold", "grace", "on-lost", "help", "h"}
+
+// ordinaryValues are the flags that any flag takes as its value. Every new flag of run belongs here,
+// because an existing command line may use its name as a value.
+var ordinaryValues = []string{"shared", "s"}
 
 // checkValues detects a flag that has consumed the next one, as in "--key $UNSET --no-wait".
 func (c commandLine) checkValues() error {
-	for i := 1; i < len(c.flags); i++ {
-		flag, value := c.flags[i-1], c.flags[i]
-		if _, takesValue := c.lookup(flag); !takesValue {
+	for _, o := range c.options {
+		if o.value == nil {
 			continue
 		}
-		name, _, _ := strings.Cut(value, "=")
-		if isFlag, _ := c.lookup(name); isFlag || value == "--" {
-			return usagef("%[1]s has no value before %[2]s; if that is the value, write %[1]s=%[2]s", flag, value)
-		}
-		if strings.HasPrefix(value, "--") {
-			warn("using %q as the value of %s", value, flag)
+		value, name := *o.value, flagName(*o.value)
+		isFlag := strings.HasPrefix(value, "-") && c.lookup(name) != nil && !slices.Contains(ordinaryValues, name)
+		switch {
+		case isFlag && o.is("key") && !slices.Contains(reservedKeys, name):
+			warn("locking the key %[1]q, which is also a flag; write --key=%[1]s to confirm", value)
+		case isFlag, value == "--" && (!c.dashes || !o.is("key")): // a second "--" shows that the first is the key
+			return usagef("%[1]s has no value before %[2]s; if that is the value, write %[1]s=%[2]s", o.word, value)
+		case strings.HasPrefix(value, "--"):
+			advise("using %q as the value of %s", value, o.word)
 		}
 	}
 	return nil
 }
 
-// lookPath finds the child's program. If no "--" precedes it, it may be a misplaced key or URL.
+// lookPath finds the job's program. If no "--" precedes it, it may be a misplaced key or URL.
 func (c commandLine) lookPath(name string) (string, error) {
 	var hint string
 	switch {
-	case c.lastFlag() == "--" || len(c.argv) < 2:
+	case c.dashes || len(c.operands) < 2:
 	case lockurl.LooksLikeURL(name):
 		hint = "; did you mean --url " + name + "?"
-	case !c.cmd.IsSet("key"):
+	case !c.command.IsSet("key"):
 		hint = "; did you mean --key " + name + "?"
 	}
 	path, err := exec.LookPath(name)
 	if err != nil {
 		return "", cannotRun(name, err, hint)
 	}
-	if c.lastFlag() != "--" && slices.Contains(c.argv, "--") {
-		warn("running %q, not the command after -- (put -- before it to confirm)%s", name, hint)
+	if !c.dashes && slices.Contains(c.operands, "--") {
+		advise("running %q, not the command after -- (put -- before it to confirm)%s", name, hint)
 	}
 	return path, nil
 }

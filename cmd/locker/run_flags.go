@@ -15,6 +15,7 @@ import (
 	"github.com/urfave/cli/v3"
 
 	"github.com/locker/locker"
+	"github.com/locker/locker/cmd/locker/internal/supervise"
 )
 
 const runHelp = `Waits for the lock, renews it while COMMAND runs, and then releases it.
@@ -27,13 +28,32 @@ environment variables:
   LOCKER_SLOT    the slot, from 0 to one less than --permits
   LOCKER_TTL     the TTL
 
-If renewals keep failing, COMMAND's process group gets SIGTERM one --grace
-period before the lock expires, and SIGKILL when it expires. If the lock is
-revoked or --max-hold is reached, the group gets SIGTERM at once and SIGKILL
-after --grace. Then --on-lost runs, and locker exits with 76.
+If renewals keep failing, COMMAND gets SIGTERM one --grace period before the
+lock expires, and SIGKILL when it expires. If the lock is revoked or
+--max-hold is reached, it gets SIGTERM at once and SIGKILL after --grace.
+Then --on-lost runs, and locker exits with 76. On Linux these signals go to
+all of COMMAND's descendants, and elsewhere to its process group.
 
 --on-lost gets the same variables, LOCKER_LOST_KEY, and LOCKER_REASON, which
 is "expiring", "expired", "taken", "disconnected" or "max hold".
+
+Runs with --shared hold the key together. A waiting run without it stops new
+ones. Their tokens are in no particular order, so do not write with them.
+
+--record, --recover and --once-per keep a record of the key's runs beside
+the lock. A run succeeds if COMMAND exits with 0 without being told to stop.
+Any other run is unfinished. COMMAND and --recover can then call "locker
+checkpoint", and also get these variables, which are empty if unknown:
+
+  LOCKER_CHECKPOINT         the last checkpoint since the last success
+  LOCKER_CHECKPOINT_PERIOD  the period that saved it
+  LOCKER_PREVIOUS_TOKEN     the token of the last run that started COMMAND
+  LOCKER_PREVIOUS_OUTCOME   "succeeded", "failed" or "vanished"
+  LOCKER_PERIOD             the start of this period, in RFC 3339
+  LOCKER_LAST_PERIOD        the last period that succeeded
+
+If --recover fails, COMMAND does not start, and locker exits with the
+script's code.
 
 Without --wait, locker waits for the lock indefinitely, but gives up if the
 server is unavailable. Other clients can read the key, so set --key if the
@@ -43,8 +63,11 @@ Examples:
   # One at a time on this host.
   locker run -- ./report.sh
 
-  # Once per period, although cron starts it on several hosts.
-  locker run --url redis://db1 --key report -n --min-hold 1m -- ./report.sh
+  # Once a day, although cron starts it on several hosts.
+  locker run --url redis://db1 --key report -n --once-per 1d -- ./report.sh
+
+  # Clean up first if the last run failed or crashed.
+  locker run --key import --recover ./clean-up.sh -- ./import.sh
 
   # Wait for up to a minute, and undo the work if the lock is lost.
   locker run --key migrate --wait 1m --on-lost ./undo.sh -- ./migrate.sh`
@@ -55,30 +78,30 @@ type runOptions struct {
 	extraKeys           []string
 	ttl, grace, wait    time.Duration
 	minHold, maxHold    time.Duration
-	noWait              bool
+	noWait, shared      bool
 	permits, heldCode   int
+	recordOptions
 
 	argv []string // the child's
 	path string   // of its program
 }
 
-func runCommand() *cli.Command {
+func runCommand(line *commandLine) *cli.Command {
 	var o runOptions
 	return &cli.Command{
 		Name:                      "run",
 		Usage:                     "hold a lock while a command runs",
 		UsageText:                 "locker run [options] -- COMMAND [ARGUMENT...]\nlocker run [options] -c SCRIPT",
 		Description:               runHelp,
-		Flags:                     o.flags(),
-		StopOnNthArg:              new(1),
+		Flags:                     append(o.flags(), o.recordFlags()...),
 		UseShortOptionHandling:    true,
 		DisableSliceFlagSeparator: true, // keys may contain commas
 		Action: func(ctx context.Context, cmd *cli.Command) error {
-			if !canSupervise {
+			if !supervise.Supported {
 				printMessage("not supported on %s, where locker cannot stop a command that loses its lock", runtime.GOOS)
 				return exitError(exitCannotRun)
 			}
-			if err := o.parse(cmd); err != nil {
+			if err := o.parse(line); err != nil {
 				return err
 			}
 			t, err := sharedTarget(cmd)
@@ -86,7 +109,7 @@ func runCommand() *cli.Command {
 				return err
 			}
 			if t.isServer() && !cmd.IsSet("key") && len(o.argv) > 1 {
-				warn("the command's arguments are stored on the server as the lock's key; set --key")
+				advise("the command's arguments are stored on the server as the lock's key; set --key")
 			}
 			if t.isAdvisory() && o.holder != "" { // advisory locks have no label, but sessions do
 				t = t.withDefault("application_name", o.holder)
@@ -110,13 +133,17 @@ func (o *runOptions) flags() []cli.Flag {
 			Name: "permits", Destination: &o.permits, Value: 1,
 			Usage: "allow up to `N` holders of each key",
 		},
+		&cli.BoolFlag{
+			Name: "shared", Aliases: []string{"s"}, Destination: &o.shared,
+			Usage: "lock as a reader, which excludes only runs without --shared",
+		},
 		&cli.StringFlag{
 			Name: "holder", Destination: &o.holder,
 			Usage: "the `LABEL` that others see", DefaultText: "user, host, pid and program name",
 		},
 		&durationFlag{
 			Name: "ttl", Destination: &o.ttl, Value: 15 * time.Second,
-			Usage: "how long the lock outlasts a holder that has died",
+			Usage: "how long the lock outlasts a dead holder, from 10ms to 24d",
 		},
 		&durationFlag{
 			Name: "wait", Destination: &o.wait,
@@ -132,7 +159,7 @@ func (o *runOptions) flags() []cli.Flag {
 		},
 		&cli.IntFlag{
 			Name: "conflict-exit-code", Aliases: []string{"E"}, Destination: &o.heldCode, Value: exitHeld,
-			Usage: "exit with `CODE` if the lock is held; 0 also prints nothing",
+			Usage: "exit with `CODE` if COMMAND is skipped; 0 also prints nothing",
 		},
 		&durationFlag{
 			Name: "min-hold", Destination: &o.minHold,
@@ -140,11 +167,11 @@ func (o *runOptions) flags() []cli.Flag {
 		},
 		&durationFlag{
 			Name: "max-hold", Destination: &o.maxHold,
-			Usage: "stop the command when the lock has been held for this long",
+			Usage: "stop the command after this long; a wait for keys does not count",
 		},
 		&durationFlag{
 			Name: "grace", Destination: &o.grace,
-			Usage: "the time between SIGTERM and SIGKILL", DefaultText: "a third of the TTL",
+			Usage: "the time from SIGTERM to SIGKILL, up to 2/3 of the TTL", DefaultText: "1/3",
 		},
 		&cli.StringFlag{
 			Name: "on-lost", Destination: &o.onLost,
@@ -158,11 +185,14 @@ func (o *runOptions) flags() []cli.Flag {
 }
 
 // parse validates the command line and fills in defaults.
-func (o *runOptions) parse(cmd *cli.Command) (err error) {
-	line := splitCommandLine(cmd)
-	o.argv = line.argv
-	if err := cmp.Or(line.check(), o.checkRanges(cmd)); err != nil {
+func (o *runOptions) parse(line *commandLine) (err error) {
+	cmd := line.command
+	o.argv = line.operands
+	if err := cmp.Or(line.checkRun(), o.checkRanges(cmd), o.parseRecord(line)); err != nil {
 		return err
+	}
+	if o.shared && o.record {
+		return usagef("--shared cannot be combined with --record, --recover or --once-per: a job has one holder")
 	}
 	if cmd.IsSet("command") {
 		o.argv = []string{"sh", "-c", cmd.String("command")}
@@ -199,6 +229,10 @@ func (o *runOptions) checkRanges(cmd *cli.Command) error {
 		return usagef("--grace %v: must be positive and at most two thirds of the TTL (%v)", o.grace, o.ttl)
 	case o.permits < 1 || o.permits > locker.MaxPermits:
 		return usagef("--permits %d: must be between 1 and %d", o.permits, locker.MaxPermits)
+	case o.shared && o.permits > 1:
+		return usagef("--shared cannot be combined with --permits: the number of readers is unlimited")
+	case o.shared && o.minHold > 0:
+		return usagef("--shared cannot be combined with --min-hold: a reader does not stop another run")
 	case o.heldCode < 0 || o.heldCode > 255:
 		return usagef("-E %d: must be between 0 and 255", o.heldCode)
 	}
@@ -223,13 +257,15 @@ func (o *runOptions) parseKeys(cmd *cli.Command) error {
 			hideArguments(o.key, o.program())
 		}
 	case cmd.Count("key") > 1:
-		warn("only the last --key is locked; use --extra-key to lock several keys")
+		advise("only the last --key is locked; use --extra-key to lock several keys")
 	}
 	for _, key := range o.keys() {
 		if err := (locker.Request{Key: key, ID: "x", TTL: o.ttl, Holder: o.holder}).Validate(); err != nil {
 			return usageError{err}
 		}
+		noteKey(key)
 	}
+	noteName(o.holder)
 	return nil
 }
 

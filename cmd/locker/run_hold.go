@@ -14,13 +14,13 @@ func (j *job) close(ctx context.Context, client *locker.Client) error {
 		_ = client.Close() // only a Client from Open can fail to close
 		return nil
 	}
-	if j.exit.interrupted {
+	if j.exit.interrupt != nil {
 		return nil // the server expires the lease
 	}
 	ctx, interrupt := context.WithCancelCause(ctx)
 	defer interrupt(nil)
-	defer j.signals.handle(interrupt)()
-	if j.exit.err != nil {
+	defer j.handleSignals(interrupt)()
+	if !j.started {
 		j.cancelHold(ctx, client.Locker())
 		return nil
 	}
@@ -32,7 +32,7 @@ func (j *job) close(ctx context.Context, client *locker.Client) error {
 	return interruptedBy(ctx)
 }
 
-// cancelHold frees the locks of a job that could not start, so that another host can run it.
+// cancelHold frees the locks of a job that did not start, so that another host can run it.
 func (j *job) cancelHold(ctx context.Context, l locker.Locker) {
 	ctx, cancel := context.WithTimeout(ctx, serverTimeout)
 	defer cancel()

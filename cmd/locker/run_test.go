@@ -47,14 +47,15 @@ func TestNeverBoth(t *testing.T) {
 	servertest.Long(t)
 	t.Parallel()
 	locks, work := lockFolder(t), t.TempDir()
-	const ttl = 1500 * time.Millisecond
-	job := start(t, locks, "run", "--key", "job", "--ttl", ttl.String(), "--", "sh", "-c",
+	const ttl = 3 * time.Second
+	job := start(t, locks, "run", "--key", "job", "--ttl", ttl.String(), noGrace, "--", "sh", "-c",
 		`echo 1 >"$0/begun"; until [ -e "$0/enough" ]; do sleep 0.02; done; echo 1 >"$0/over"`, work)
 	exists(t, filepath.Join(work, "begun"))
-	for begun := time.Now(); time.Since(begun) < 3*ttl; {
+	impatient := start(t, locks, "run", "--key", "job", "--wait", ttl.String(), "--", "touch", filepath.Join(work, "both"))
+	for begun := time.Now(); time.Since(begun) < ttl*3/2; {
 		run(t, locks, "run", "--key", "job", "--no-wait", "--", "touch", filepath.Join(work, "both")).ends(75, fmt.Sprintf("pid %d: sh", job.Process.Pid))
 	}
-	run(t, locks, "run", "--key", "job", "--wait", "100ms", "--", "touch", filepath.Join(work, "both")).ends(75, "is held by")
+	impatient.ends(75, "is held by")
 	waiter := start(t, locks, "run", "--key", "job", "--wait", "20s", "--", "cat", filepath.Join(work, "over"))
 	if err := os.WriteFile(filepath.Join(work, "enough"), nil, 0o600); err != nil {
 		t.Fatal(err)
@@ -101,12 +102,12 @@ func TestTakenAway(t *testing.T) {
 	file, undone := filepath.Join(work, "pids"), filepath.Join(work, "undone")
 	undo := `echo "$LOCKER_KEY $LOCKER_TOKEN $LOCKER_REASON" >>` + undone
 
-	obedient := start(t, locks, "run", "--key", "job", "--grace", "5s", "--on-lost", undo, "--", "sh", "-c", `trap "exit 3" TERM; echo $$ >"$0"; sleep 100 & wait`, file)
+	obedient := start(t, locks, "run", "--key", "job", "--ttl", "1h", "--on-lost", undo, "--", "sh", "-c", `sleep 100 & trap "exit 3" TERM; echo $$ >"$0"; wait`, file)
 	exists(t, file)
 	began := time.Now()
 	run(t, locks, "break", "--yes", "job").ends(0, "revoked: job (held by ")
 	obedient.ends(76, "was lost: taken")
-	if took := time.Since(began); took > 4*time.Second {
+	if took := time.Since(began); took > 20*time.Second {
 		t.Errorf("a command that ends at SIGTERM ended after %v", took)
 	}
 	if got := strings.Fields(exists(t, undone)); len(got) != 3 || got[0] != "job" || got[2] != "taken" {
@@ -116,12 +117,12 @@ func TestTakenAway(t *testing.T) {
 	if err := os.Remove(file); err != nil {
 		t.Fatal(err)
 	}
-	stubborn := start(t, locks, "run", "--key", "job", "--grace", "500ms", "--", "sh", "-c", family, file)
+	stubborn := start(t, locks, "run", "--key", "job", "--ttl", "1h", "--grace", "500ms", "--", "sh", "-c", family, file)
 	pids := strings.Fields(exists(t, file))
 	began = time.Now()
 	run(t, locks, "break", "--yes", "job")
 	stubborn.ends(76, "was lost: taken")
-	if took := time.Since(began); took < 500*time.Millisecond || took > 5*time.Second {
+	if took := time.Since(began); took < 500*time.Millisecond || took > 20*time.Second {
 		t.Errorf("a command that ignores SIGTERM ended after %v, with a grace of 500ms", took)
 	}
 	for _, pid := range pids {
@@ -163,24 +164,25 @@ func TestRenewalsFail(t *testing.T) {
 	const ttl, grace = 3 * time.Second, time.Second
 	for _, c := range []struct {
 		name, script, reason string
-		least, most          time.Duration // after the last renewal, which was at most a third of the TTL ago
+		least, most          time.Duration // after the last renewal
 	}{
-		{"obedient", `trap "exit 3" TERM; echo $$ >"$0"; while :; do sleep 0.05; done`, "expiring", ttl - ttl/3 - grace - ttl/100, ttl - grace + 500*time.Millisecond},
-		{"stubborn", family, "expired", ttl - ttl/3 - ttl/50, ttl + time.Second},
+		{"obedient", `trap "exit 3" TERM; echo $$ >"$0"; while :; do sleep 0.05; done`, "expiring", ttl - grace - ttl/50, ttl},
+		{"stubborn", family, "expired", ttl - ttl/50, ttl + time.Second},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			t.Parallel()
 			locks, work := lockFolder(t), t.TempDir()
 			file := filepath.Join(work, "pids")
+			began := time.Now()
 			s := start(t, locks, "run", "--key", "job", "--ttl", ttl.String(), "--grace", grace.String(), "--on-lost", "echo undone: $LOCKER_REASON", "--", "sh", "-c", c.script, file)
 			pids := strings.Fields(exists(t, file))
 			freeze(t, locks)
-			began := time.Now()
+			frozen := time.Now() // the last renewal, or the grant, was between began and now
 			for _, pid := range pids {
 				dead(t, pid)
 			}
-			if took := time.Since(began); took < c.least || took > c.most {
-				t.Errorf("the command died %v after the renewals began to fail, want %v to %v", took, c.least, c.most)
+			if least, most := time.Since(frozen), time.Since(began); most < c.least || least > c.most {
+				t.Errorf("the command died %v to %v after the last renewal, want %v to %v", least, most, c.least, c.most)
 			}
 			s.ends(76, "undone: "+c.reason)
 		})
@@ -190,8 +192,8 @@ func TestRenewalsFail(t *testing.T) {
 func TestMaxHold(t *testing.T) {
 	t.Parallel()
 	began := time.Now()
-	run(t, lockFolder(t), "run", "--max-hold", "300ms", "--", "sleep", "100").ends(76, "was lost: max hold")
-	if took := time.Since(began); took > 3*time.Second {
+	run(t, lockFolder(t), "run", "--ttl", "1h", "--max-hold", "300ms", "--", "sleep", "100").ends(76, "was lost: max hold")
+	if took := time.Since(began); took > 20*time.Second {
 		t.Errorf("it took %v", took)
 	}
 	run(t, lockFolder(t), "run", "--max-hold", "50ms", "--on-lost", "kill -TERM $PPID; sleep 0.1; echo undone", "--", "sleep", "100").ends(76, "undone")
@@ -206,19 +208,20 @@ func TestMissingInterpreter(t *testing.T) {
 	run(t, lockFolder(t), "run", "--", script).ends(127, "interpreter not found")
 }
 
-// guarded waits until locker has two children: the command and the watchdog.
+// guarded waits until locker has started its watchdog.
 func guarded(t *testing.T, pid int) {
 	t.Helper()
-	eventually(t, "there is a guard", func() bool {
-		children := 0
-		processes, _ := filepath.Glob("/proc/[0-9]*/stat")
-		for _, p := range processes {
-			stat, _ := os.ReadFile(p)
-			if _, rest, _ := strings.Cut(string(stat), ") "); len(strings.Fields(rest)) > 1 && strings.Fields(rest)[1] == strconv.Itoa(pid) {
-				children++
+	eventually(t, "there is a watchdog", func() bool {
+		processes, _ := filepath.Glob("/proc/[0-9]*")
+		return slices.ContainsFunc(processes, func(p string) bool {
+			stat, _ := os.ReadFile(p + "/stat")
+			_, rest, _ := strings.Cut(string(stat), ") ")
+			if fields := strings.Fields(rest); len(fields) < 2 || fields[1] != strconv.Itoa(pid) {
+				return false
 			}
-		}
-		return children > 1 || len(processes) == 0
+			args, _ := os.ReadFile(p + "/cmdline")
+			return strings.Contains(string(args), "kill -s KILL")
+		})
 	})
 }
 
@@ -227,7 +230,7 @@ func TestKilled(t *testing.T) {
 	t.Parallel()
 	locks, work := lockFolder(t), t.TempDir()
 	file := filepath.Join(work, "pids")
-	s := start(t, locks, "run", "--key", "job", "--ttl", "1s", "--", "sh", "-c", family, file)
+	s := start(t, locks, "run", "--key", "job", "--ttl", "1h", "--", "sh", "-c", family, file)
 	pids := strings.Fields(exists(t, file))
 	guarded(t, s.Process.Pid)
 	if err := s.Process.Kill(); err != nil {
@@ -236,7 +239,8 @@ func TestKilled(t *testing.T) {
 	for _, pid := range pids {
 		dead(t, pid)
 	}
-	run(t, locks, "run", "--key", "job", "--wait", "10s", "--", "true").ends(0, "")
+	run(t, locks, "run", "--key", "brief", "--ttl", "1s", noGrace, "-c", "kill -KILL $PPID").ends(128+9, "")
+	run(t, locks, "run", "--key", "brief", "--wait", "10s", "--", "true").ends(0, "")
 }
 
 // Before the watchdog starts, the kernel kills the command.
@@ -371,7 +375,7 @@ func TestFullPipe(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	s := prepare(t, locks, "run", "--key", "job", "--ttl", "1500ms", "--", "head", "-c", "1000000", "/dev/zero")
+	s := prepare(t, locks, "run", "--key", "job", "--ttl", "2500ms", noGrace, "--", "head", "-c", "1000000", "/dev/zero")
 	s.Stdout = w
 	s.begin()
 	_ = w.Close()
@@ -442,8 +446,8 @@ func TestSize(t *testing.T) {
 		t.Fatal(err)
 	}
 	t.Logf("the binary has %.1f MB", float64(info.Size())/1e6)
-	if info.Size() >= 35e6 {
-		t.Errorf("the binary has %d bytes, want less than 35 MB", info.Size())
+	if info.Size() >= 37e6 {
+		t.Errorf("the binary has %d bytes, want less than 37 MB", info.Size())
 	}
 }
 

@@ -54,7 +54,7 @@ func TestEveryBackend(t *testing.T) {
 			url := server(t)
 			for name, test := range map[string]func(backend){
 				"break": testBreak, "permits": testPermits, "keys": testSeveralKeys, "min-hold": testMinHold,
-				"bench": testBench, "default key": testDefaultKey, "unreachable": testUnreachable,
+				"bench": testBench, "default key": testDefaultKey, "unreachable": testUnreachable, "record": testRecord,
 			} {
 				t.Run(name, func(t *testing.T) { test(backend{t, scheme, url, "command-" + rand.Text()}) })
 			}
@@ -83,11 +83,12 @@ func testPermits(b backend) {
 	b.start(try...).ends(0, b.key+"#slot1 1\n")
 	defer b.hold("--permits", "2").stop()
 	b.start(try...).ends(75, "all 2 permits are taken")
+	b.start("show", b.key, "--permits", "3").ends(0, "2 of 3 permits")
 }
 
 func testSeveralKeys(b backend) {
 	extra, first := "b,"+b.key, "a"+b.key // both sort before the key
-	holder := b.hold("--extra-key", extra, "--ttl", "4s", "--on-lost", "echo undo $LOCKER_KEY $LOCKER_TOKENS")
+	holder := b.hold("--extra-key", extra, "--ttl", "4s", "--grace", "500ms", "--on-lost", "echo undo $LOCKER_KEY $LOCKER_TOKENS")
 	b.start("run", "--key", first, "--extra-key", extra, "-n", "true").ends(75, extra+`" is held`)
 	b.start("show", first).ends(1, "is free")
 	want := "undo " + b.key
@@ -108,7 +109,7 @@ func testMinHold(b backend) {
 	servertest.Long(b.T)
 	const minHold = 3 * time.Second
 	began, ran := time.Now(), filepath.Join(b.TempDir(), "ran")
-	first := b.start("run", "--key", b.key, "--ttl", "2s", "--min-hold", minHold.String(), "-c", "echo >"+ran+"; exit 3")
+	first := b.start("run", "--key", b.key, "--ttl", "2s", noGrace, "--min-hold", minHold.String(), "-c", "echo >"+ran+"; exit 3")
 	exists(b, ran)
 	b.start("run", "--key", b.key, "true").ends(0, "")
 	if took := time.Since(began); took < minHold {
@@ -118,16 +119,33 @@ func testMinHold(b backend) {
 	b.hold("--min-hold", "1m").stop() // does not wait for the minute
 }
 
+func testRecord(b backend) {
+	script := func(text string, flags ...string) *started {
+		return b.start(append([]string{"run", "--key", b.key, "--once-per", "100000d", "-c", text}, flags...)...)
+	}
+	b.start("run", "--key", b.key, "true").ends(0, "")
+	b.start("status", b.key).ends(1, "no record")
+	script("env -u LOCKER_URL "+program+" checkpoint 7 && exit 3").ends(3, "")
+	b.start("status", b.key).ends(0, "CHECKPOINT    7")
+	script("echo $LOCKER_CHECKPOINT", "--recover", "echo $LOCKER_PREVIOUS_OUTCOME").ends(0, "failed\n7\n")
+	script("true").ends(75, "has succeeded")
+	b.start("reset", "--yes", b.key).ends(0, "deleted")
+	script("true").ends(0, "")
+}
+
 func testBench(b backend) {
 	servertest.Long(b.T)
 	b.start("bench", "--duration", "100ms", "--clients", "3").ends(0, "handover")
 }
 
 func testDefaultKey(b backend) {
-	s := b.start("run", "echo", b.key)
+	if s := b.start("run", "echo", b.key); s.code() != 0 || s.err.Len() > 0 {
+		b.Errorf("got %d, %q; want a silent success", s.code(), &s.err)
+	}
+	s := b.start("run", "--verbose", "echo", b.key)
 	s.ends(0, b.key)
-	if warns := strings.Contains(s.output(), "set --key"); warns != (b.scheme != "file") {
-		b.Errorf("got %q, want a warning only on a server", s.output())
+	if advises := strings.Contains(s.output(), "set --key"); advises != (b.scheme != "file") {
+		b.Errorf("got %q, want advice only on a server", s.output())
 	}
 }
 
@@ -138,10 +156,21 @@ func testUnreachable(b backend) {
 	run(b, "/unused", "show", "--url", b.scheme+"://127.0.0.1:1/0").ends(69, "refused")
 }
 
+// A prefix may contain what looks like a password parameter.
+func TestEtcdPrefix(t *testing.T) {
+	t.Parallel()
+	url := "etcd://" + servertest.Etcd(t, servertest.EtcdOptions{}).Addr + "/reset-password=1"
+	if s := run(t, "/unused", "run", "--url", url, "true"); s.code() != 0 || s.output() != "" {
+		t.Errorf("got %d, %q; want a silent success", s.code(), s.output())
+	}
+}
+
 func TestNewRedlock(t *testing.T) {
 	t.Parallel()
 	url := servertest.RedisServers(t, 3).URL
 	run(t, "/unused", "run", "--url", url, "--ttl", "65s", "true").ends(64, "quarantine=")
+	run(t, "/unused", "run", "--url", url, "--record", "true").ends(64, "records")
+	run(t, "/unused", "status", "--url", url, "k").ends(64, "records")
 	x := atTerminal(t, "/unused", program, "run", "--url", url, "true")
 	x.expect("quarantined")
 }

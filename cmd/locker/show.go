@@ -13,24 +13,28 @@ import (
 	"github.com/urfave/cli/v3"
 
 	"github.com/locker/locker"
-	"github.com/locker/locker/internal/lockurl"
 )
 
 const showHelp = `Lists the held locks. EXPIRES is the time left unless the lock is renewed,
-and "?" marks what the backend does not know. The list shortens long labels.
+and "?" marks what the backend does not know. On a terminal, the list
+shortens labels to fit.
 
 With KEY, shows that lock in full, or exits with 1 if it is free. PostgreSQL
 advisory locks cannot be listed, so they require KEY. A semaphore's slots
-are separate locks, named KEY, KEY#slot1, KEY#slot2 and so on.
+are separate locks, named KEY, KEY#slot1, KEY#slot2 and so on. With
+--permits, show counts and lists the held ones, or exits with 1 if none is.
+If readers hold a key, show counts them and describes one.
 
 --json prints an array of objects with the fields key, holder, id, token,
-since, until and waiters. The last three are null if unknown. An advisory
-lock also has a session, with the fields pid, addr and label. Passwords are
-hidden where they can be recognized, except in the keys of --json.
+readers, since, until and waiters. The last three are null if unknown, and
+readers is 0 for an exclusive lock. An advisory lock also has a session, with
+the fields pid, addr and label. Keys and labels are printed as stored, except
+that text output hides the password of a URL.
 
 Examples:
   locker show
   locker show report
+  locker show backups --permits 3
   locker show --json | jq -r '.[].key'`
 
 func showCommand() *cli.Command {
@@ -39,11 +43,22 @@ func showCommand() *cli.Command {
 		Usage:       "show locks and their holders",
 		ArgsUsage:   "[KEY]",
 		Description: showHelp,
-		Flags:       []cli.Flag{&cli.BoolFlag{Name: "json", Usage: "print JSON"}},
+		Flags: []cli.Flag{
+			&cli.BoolFlag{Name: "json", Usage: "print JSON"},
+			&cli.IntFlag{Name: "permits", Value: 1, Usage: "show KEY as a semaphore with `N` permits"},
+		},
 		Action: func(ctx context.Context, cmd *cli.Command) error {
 			if cmd.NArg() > 1 {
 				return usagef("expected at most one key; quote a key that contains spaces")
 			}
+			if cmd.NArg() == 1 && cmd.Args().First() == "" {
+				return usagef("the key is empty; omit it to list all locks")
+			}
+			permits := cmd.Int("permits")
+			if cmd.IsSet("permits") && (cmd.NArg() == 0 || permits < 1 || permits > locker.MaxPermits) {
+				return usagef("--permits requires a key, and a number between 1 and %d", locker.MaxPermits)
+			}
+			noteKey(cmd.Args().First())
 			l, err := openToInspect(ctx, cmd)
 			if err != nil {
 				return err
@@ -51,6 +66,9 @@ func showCommand() *cli.Command {
 			defer l.Close()
 			if cmd.NArg() == 0 {
 				return showAll(ctx, l, cmd.Bool("json"))
+			}
+			if permits > 1 {
+				return showPermits(ctx, l, cmd.Args().First(), permits, cmd.Bool("json"))
 			}
 			return showKey(ctx, l, cmd.Args().First(), cmd.Bool("json"))
 		},
@@ -66,7 +84,7 @@ func showAll(ctx context.Context, l locker.Locker, asJSON bool) (err error) {
 	case len(all) == 0:
 		_, err = fmt.Println("no locks are held")
 	default:
-		_, err = fmt.Print(formatTable(all, time.Now()))
+		_, err = fmt.Print(formatTable(all, time.Now(), terminalWidth(os.Stdout)))
 	}
 	return cmp.Or(err, listErr)
 }
@@ -86,8 +104,37 @@ func showKey(ctx context.Context, l locker.Locker, key string, asJSON bool) erro
 	default:
 		_, err = fmt.Println(display(key), "is free")
 	}
-	warnIfURL(key)
+	adviseIfURL(key)
 	return cmp.Or[error](err, exitError(exitNo))
+}
+
+func showPermits(ctx context.Context, l locker.Locker, key string, permits int, asJSON bool) error {
+	client, err := locker.New(l)
+	if err != nil {
+		return err
+	}
+	defer client.Close()
+	slots, err := client.InspectPermits(ctx, key, permits)
+	if err != nil {
+		return err
+	}
+	all := make([]holding, len(slots))
+	for i, slot := range slots {
+		all[i].Holding = slot
+	}
+	if asJSON {
+		err = showJSON(all...)
+	} else {
+		text := fmt.Sprintf("%d of %d permits of %s are held\n", len(all), permits, display(key))
+		if len(all) > 0 {
+			text += formatTable(all, time.Now(), terminalWidth(os.Stdout))
+		}
+		_, err = fmt.Print(text)
+	}
+	if err == nil && len(all) == 0 {
+		return exitError(exitNo)
+	}
+	return err
 }
 
 type holdingJSON struct {
@@ -98,6 +145,7 @@ type holdingJSON struct {
 	Since   *time.Time   `json:"since"`
 	Until   *time.Time   `json:"until"`
 	Waiters *int         `json:"waiters"`
+	Readers int          `json:"readers"`
 	Session *sessionJSON `json:"session,omitempty"`
 }
 
@@ -110,7 +158,7 @@ type sessionJSON struct {
 func showJSON(holdings ...holding) error {
 	all := make([]holdingJSON, len(holdings))
 	for i, h := range holdings {
-		all[i] = holdingJSON{Key: h.Key, Holder: lockurl.Redact(h.Holder), ID: h.ID, Token: h.Token}
+		all[i] = holdingJSON{Key: h.Key, Holder: h.Holder, ID: h.ID, Token: h.Token, Readers: h.Readers}
 		if !h.Since.IsZero() {
 			all[i].Since = &h.Since
 		}
@@ -127,25 +175,30 @@ func showJSON(holdings ...holding) error {
 	return printJSON(os.Stdout, all, "  ")
 }
 
-// formatTable fits the locks into 80 columns. It never shortens a key, which show and break need
-// in full. A long key gets a line of its own.
-func formatTable(all []holding, now time.Time) string {
+// formatTable lists the locks, one on each line if width is 0. Otherwise it fits them into width
+// columns: it shortens labels, and gives a long key a line of its own, because show and break need
+// keys in full.
+func formatTable(all []holding, now time.Time, width int) string {
 	const (
-		row          = "%-*s  %-*s  %4s  %7s  %7s\n"
-		keyAndHolder = 54 // the columns that row leaves
-		maxKeyWidth  = 20
+		row            = "%-*s  %-*s  %*v  %4s  %7s  %7s\n"
+		fixedWidth     = 28 // the gaps and the last three columns
+		maxKeyWidth    = 20
+		minHolderWidth = 12
 	)
-	keyWidth, holderWidth := len("KEY"), len("HOLDER")
+	keyWidth, holderWidth, tokenWidth := len("KEY"), len("HOLDER"), len("TOKEN")
 	for _, h := range all {
-		if n := utf8.RuneCountInString(display(h.Key)); n <= maxKeyWidth {
+		if n := utf8.RuneCountInString(display(h.Key)); n <= maxKeyWidth || width == 0 {
 			keyWidth = max(keyWidth, n)
 		}
-		holderWidth = max(holderWidth, utf8.RuneCountInString(h.holder()))
+		holderWidth = max(holderWidth, utf8.RuneCountInString(h.holders()))
+		tokenWidth = max(tokenWidth, len(strconv.FormatUint(h.Token, 10)))
 	}
-	holderWidth = min(holderWidth, keyAndHolder-keyWidth)
+	if width > 0 {
+		holderWidth = min(holderWidth, max(width-fixedWidth-keyWidth-tokenWidth, minHolderWidth))
+	}
 
 	var b strings.Builder
-	fmt.Fprintf(&b, row, keyWidth, "KEY", holderWidth, "HOLDER", "AGE", "EXPIRES", "WAITERS")
+	fmt.Fprintf(&b, row, keyWidth, "KEY", holderWidth, "HOLDER", tokenWidth, "TOKEN", "AGE", "EXPIRES", "WAITERS")
 	for _, h := range all {
 		key, age, expires, waiters := display(h.Key), "?", "?", "?"
 		if utf8.RuneCountInString(key) > keyWidth {
@@ -161,7 +214,7 @@ func formatTable(all []holding, now time.Time) string {
 		if h.Waiters >= 0 {
 			waiters = strconv.Itoa(h.Waiters)
 		}
-		fmt.Fprintf(&b, row, keyWidth, key, holderWidth, shorten(h.holder(), holderWidth), age, expires, waiters)
+		fmt.Fprintf(&b, row, keyWidth, key, holderWidth, shorten(h.holders(), holderWidth), tokenWidth, h.Token, age, expires, waiters)
 	}
 	return b.String()
 }
@@ -170,6 +223,9 @@ func formatTable(all []holding, now time.Time) string {
 func formatDetails(h holding, now time.Time) string {
 	var b strings.Builder
 	fmt.Fprintf(&b, "KEY      %s\nHOLDER   %s\n", display(h.Key), h.holder())
+	if h.Readers > 0 {
+		fmt.Fprintf(&b, "READERS  %d\n", h.Readers)
+	}
 	if h.Token != 0 {
 		fmt.Fprintf(&b, "TOKEN    %d\n", h.Token)
 	}

@@ -31,7 +31,7 @@ func TestShow(t *testing.T) {
 	eventually(t, "both are held", func() bool { return strings.Count(run(t, locks, "show").out.String(), "\n") == 3 })
 
 	table := run(t, locks, "show").out.String()
-	want := `\AKEY +HOLDER +AGE +EXPIRES +WAITERS\na\?\[31mred +.* pid \d+: sleep .*\njob +.* pid \d+: sh +[\d.]+s +[\d.]+s +0\n\z`
+	want := `\AKEY +HOLDER +TOKEN +AGE +EXPIRES +WAITERS\na\?\[31mred +.* pid \d+: sleep .*\njob +.* pid \d+: sh +\d+ +[\d.]+s +[\d.]+s +0\n\z`
 	if !regexp.MustCompile(want).MatchString(table) {
 		t.Errorf("the table is\n%s", table)
 	}
@@ -44,6 +44,22 @@ func TestShow(t *testing.T) {
 		job.Waiters == nil || *job.Waiters != 0 {
 		t.Errorf("as JSON: %+v", job)
 	}
+}
+
+func TestReaders(t *testing.T) {
+	t.Parallel()
+	locks := lockFolder(t)
+	readers := []*started{hold(t, locks, "--key", "k", "-s", "--ttl", "6s"), hold(t, locks, "--key", "k", "--shared", "--ttl", "6s")}
+	run(t, locks, "run", "--key", "k", "-sn", "true").ends(0, "")
+	run(t, locks, "run", "--key", "k", "-n", "true").ends(exitHeld, "is held")
+	run(t, locks, "show").ends(0, "2 readers")
+	run(t, locks, "show", "k").ends(0, "READERS  2\n")
+	run(t, locks, "show", "k", "--json").ends(0, `"readers": 2`)
+	run(t, locks, "break", "k", "--yes").ends(0, "revoked: k (reader")
+	for _, reader := range readers {
+		reader.ends(exitLost, "was lost")
+	}
+	run(t, locks, "show", "k", "--permits", "2").ends(exitNo, "0 of 2 permits")
 }
 
 // Inspecting must not create the token sequence, which the application's role might be unable to use.
@@ -70,6 +86,13 @@ func TestShowOnPostgres(t *testing.T) {
 		t.Errorf("a sequence was created (%v)", err)
 	}
 
+	// Taking a lock without the sequence gets advice, but no warning.
+	if s := run(t, "/unused", "run", "--url", server.URL+"&ddl=false", "true"); s.code() != 0 || s.output() != "" {
+		t.Errorf("without the sequence: got %d, %q; want a silent success", s.code(), s.output())
+	}
+	run(t, "/unused", "run", "--verbose", "--url", server.URL+"&ddl=false", "true").ends(0, "CREATE SEQUENCE")
+	run(t, "/unused", "check", "--review", server.URL).ends(0, "CREATE SEQUENCE")
+
 	// A lock without a token, as LockTx takes it.
 	if _, err := conn.Exec(t.Context(), "SELECT pg_advisory_lock($1)", pgbackend.LockID("p", "k")); err != nil {
 		t.Fatal(err)
@@ -80,22 +103,90 @@ func TestShowOnPostgres(t *testing.T) {
 	run(t, "/unused", "break", "--url", url, "k", "--yes").ends(69, "pg_terminate_backend")
 }
 
-func TestTableFits(t *testing.T) {
+func TestShowAsReadOnlyRole(t *testing.T) {
+	servertest.Long(t)
+	t.Parallel()
+	server := servertest.Postgres(t, servertest.PostgresOptions{Private: true})
+	defer hold(t, "/unused", "--url", server.URL, "--key", "k").stop()
+	conn, err := pgx.Connect(t.Context(), server.URL)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer conn.Close(context.Background())
+	if _, err := conn.Exec(t.Context(), `CREATE ROLE reader LOGIN IN ROLE pg_read_all_data;
+		ALTER ROLE reader SET default_transaction_read_only = on`); err != nil {
+		t.Fatal(err)
+	}
+	url := strings.Replace(server.URL, "postgres@", "reader@", 1)
+	run(t, "/unused", "show", "--url", url, "k").ends(0, "TOKEN")
+	run(t, "/unused", "show", "--url", url, "other").ends(1, "other is free")
+	run(t, "/unused", "run", "--url", url, "true").ends(exitUsage, "read-only")
+}
+
+func TestFormatTable(t *testing.T) {
 	now := time.Now()
-	got := formatTable([]holding{
+	all := []holding{
 		{Holding: locker.Holding{
-			Key: "nightly-report", Holder: "deploy@worker-17.eu-west-1.example.com pid 1234567: report",
+			Key: "nightly-report", Holder: "deploy@worker-17.example.com pid 1234567: report", Token: 1798229522000000,
 			Since: now.Add(-119 * time.Minute), Remaining: 9999 * time.Millisecond, Waiters: 12,
 		}},
-		{Holding: locker.Holding{Key: "/usr/local/bin/backup --all", Holder: "cron", Waiters: -1}},
-	}, now)
-	const want = `KEY             HOLDER                                     AGE  EXPIRES  WAITERS
-nightly-report  deploy@worker-17.eu… pid 1234567: report  119m     9.9s       12
+		{Holding: locker.Holding{Key: "/usr/local/bin/backup --all", Holder: "cron", Token: 7, Waiters: -1}},
+	}
+	for width, want := range map[int]string{
+		80: `
+KEY             HOLDER                             TOKEN   AGE  EXPIRES  WAITERS
+nightly-report  deploy@wor…567: report  1798229522000000  119m     9.9s       12
 /usr/local/bin/backup --all
-                cron                                         ?        ?        ?
-`
-	if got != want || strings.Index(got, "\n") > 80 {
-		t.Errorf("got\n%swant\n%s", got, want)
+                cron                                   7     ?        ?        ?
+`,
+		0: `
+KEY                          HOLDER                                                       TOKEN   AGE  EXPIRES  WAITERS
+nightly-report               deploy@worker-17.example.com pid 1234567: report  1798229522000000  119m     9.9s       12
+/usr/local/bin/backup --all  cron                                                             7     ?        ?        ?
+`,
+	} {
+		if got := "\n" + formatTable(all, now, width); got != want {
+			t.Errorf("width %d: got%swant%s", width, got, want)
+		}
+	}
+}
+
+func TestNamesArePrintedAsStored(t *testing.T) {
+	t.Parallel()
+	const key, label, url = "user:alice@corp.com:42", "deploy:alice@web1/nightly", "redis://u:hunter2@db/0"
+	locks := lockFolder(t)
+	hold(t, locks, "--key", key, "--holder", label)
+	hold(t, locks, "--key", "sync "+url, "--holder", url)
+	for _, line := range []string{
+		"show", "show --json", "show " + key, "run -n --key " + key + " --holder " + label + " true",
+		"run -n --key=" + key + " true", "break --yes " + key,
+	} {
+		got := run(t, locks, strings.Fields(line)...).output()
+		if !strings.Contains(got, key) || !strings.Contains(got, label) {
+			t.Errorf("%s printed %q, want the key and the label", line, got)
+		}
+		if n := strings.Count(got, url); line == "show --json" && n != 2 || line != "show --json" && n != 0 {
+			t.Errorf("%s printed %q, want the URL's password in JSON only", line, got)
+		}
+	}
+}
+
+func TestMaskURLs(t *testing.T) {
+	for _, text := range []string{
+		"user:alice@corp.com:42", "redis:alice@web1", "reset-password=1", "password=42", "ssh://git@host/repo",
+		"https://host:8443/users/a@b", "https://host:8443?to=a@b", "https://host/reset-password=1", "http://h:80 by a@b",
+	} {
+		if got := maskURLs(text); got != text {
+			t.Errorf("maskURLs(%q) = %q, want it unchanged", text, got)
+		}
+	}
+	for _, text := range []string{
+		"redis://:SECRET@db", "pg_dump postgres://u:SECRET@db/app a:b@c/d", "--from=https://a@b:SECRET@host/",
+		"postgres://db/app?password=SECRET&sslmode=require", "host=db password=SECRET",
+	} {
+		if got, want := maskURLs(strings.Replace(text, "SECRET", "p@ss:w", 1)), strings.Replace(text, "SECRET", "xxxxx", 1); got != want {
+			t.Errorf("got %q, want %q", got, want)
+		}
 	}
 }
 

@@ -43,34 +43,10 @@ func interruptedBy(ctx context.Context) error {
 	return nil
 }
 
-// signalQueue receives the signals that run forwards to its child.
-type signalQueue chan os.Signal
-
-// catchSignals leaves ignored signals ignored, as nohup expects. The child inherits that only for
-// SIGHUP and SIGINT, because Go resets the others.
-func catchSignals() signalQueue {
-	q := make(signalQueue, 16)
-	for _, s := range forwarded {
-		if !signal.Ignored(s) {
-			signal.Notify(q, s)
-		}
-	}
-	return q
-}
-
-// handle reads the queue while there is no child, and calls interrupt for each fatal signal.
-func (q signalQueue) handle(interrupt func(error)) (stop func()) {
+// handleSignals calls interrupt for each fatal signal that arrives while there is no child.
+func (j *job) handleSignals(interrupt func(error)) (stop func()) {
 	return background(func(ctx context.Context) {
-		for {
-			select {
-			case s := <-q:
-				if endsWait(s) {
-					interrupt(signalError{signal: s.(syscall.Signal)})
-				}
-			case <-ctx.Done():
-				return
-			}
-		}
+		j.signals.Handle(ctx, func(s syscall.Signal) { interrupt(signalError{signal: s}) })
 	})
 }
 

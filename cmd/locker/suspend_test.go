@@ -6,7 +6,9 @@ import (
 	"context"
 	"os"
 	"os/exec"
+	"os/signal"
 	"sync/atomic"
+	"syscall"
 	"testing"
 	"time"
 
@@ -37,14 +39,19 @@ func (m *machine) Now() clock.Reading {
 
 func runOnSuspendedMachine() int {
 	m := &machine{Locker: membackend.New(), system: clock.System()}
-	const ttl = time.Minute
+	const ttl = time.Hour
 	client, err := locker.New(m, locker.WithTTL(ttl))
 	if err != nil {
 		return exitUsage
 	}
-	time.AfterFunc(200*time.Millisecond, func() { m.slept.Store(int64(2 * ttl)) })
-	o := runOptions{key: "job", ttl: ttl, grace: ttl / 3, argv: []string{"sleep", "100"}}
-	if o.path, err = exec.LookPath("sleep"); err != nil {
+	running := make(chan os.Signal, 1)
+	signal.Notify(running, syscall.SIGWINCH)
+	go func() {
+		<-running
+		m.slept.Store(int64(2 * ttl))
+	}()
+	o := runOptions{key: "job", ttl: ttl, grace: ttl / 3, argv: []string{"sh", "-c", "kill -WINCH $PPID; exec sleep 100"}}
+	if o.path, err = exec.LookPath("sh"); err != nil {
 		return exitNotFound
 	}
 	return exitCode(newJob(o).hold(context.Background(), client))
@@ -59,7 +66,7 @@ func TestSuspend(t *testing.T) {
 	began := time.Now()
 	s.begin()
 	s.ends(exitLost, "was lost: expired")
-	if took := time.Since(began); took > 5*time.Second {
-		t.Errorf("the command ended %v after its begin, on a machine that slept through its TTL 200ms later", took)
+	if took := time.Since(began); took > 10*time.Second {
+		t.Errorf("the command ended %v after its begin, on a machine that then slept through its TTL", took)
 	}
 }

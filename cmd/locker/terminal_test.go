@@ -189,7 +189,7 @@ func TestLostWhileStopped(t *testing.T) {
 	file := filepath.Join(t.TempDir(), "pid")
 	x := atTerminal(t, lockFolder(t), "/bin/sh", "-i")
 	x.expect("ready> ")
-	x.types(`"$LOCKER" run --ttl 1500ms -- sh -c 'echo $$ >` + file + `; cat; echo went on'` + "\n")
+	x.types(`"$LOCKER" run --ttl 2400ms ` + noGrace + ` -- sh -c 'echo $$ >` + file + `; cat; echo went on'` + "\n")
 	pid := exists(t, file)
 	x.catReads()
 	x.types("\x1a")

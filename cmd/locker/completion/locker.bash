@@ -8,7 +8,7 @@ _locker() {
 			return
 		fi
 	done
-	((COMP_CWORD > 1)) && request+=("${COMP_WORDS[1]}")
+	request=("${COMP_WORDS[@]:1:COMP_CWORD-1}")
 	[[ $cur == -* ]] && request+=(-)
 	words=$(LOCKER_COMPLETING=1 "${COMP_WORDS[0]}" "${request[@]}" --generate-shell-completion 2>/dev/null | cut -d: -f1)
 	COMPREPLY=($(compgen -W "$words" -- "$cur"))

@@ -7,7 +7,7 @@ function __locker_complete
 		complete -C (string join ' ' -- (string escape -- $words) "$current")
 		return
 	end
-	set -l request $words[2] (string match -r -- '^-' $current)
+	set -l request $words[2..] (string match -r -- '^-' $current)
 	LOCKER_COMPLETING=1 $words[1] $request --generate-shell-completion 2>/dev/null | string replace : \t
 end
 complete -c locker -f -a '(__locker_complete)'

@@ -8,7 +8,7 @@ _locker() {
 		_normal
 		return
 	fi
-	((CURRENT > 2)) && request+=($words[2])
+	((CURRENT > 2)) && request=($words[2,CURRENT-1])
 	[[ $PREFIX == -* ]] && request+=(-)
 	candidates=(${(f)"$(LOCKER_COMPLETING=1 $words[1] $request --generate-shell-completion 2>/dev/null)"})
 	_describe locker candidates || _files

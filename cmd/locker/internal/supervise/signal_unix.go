@@ -1,6 +1,6 @@
 //go:build unix
 
-package main
+package supervise
 
 import (
 	"os"
@@ -11,13 +11,13 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// forwarded lists the signals that run catches. It passes all but SIGPIPE to the child.
+// forwarded lists the signals that are caught. All but SIGPIPE are passed to the job.
 var forwarded = []os.Signal{
 	unix.SIGHUP, unix.SIGINT, unix.SIGQUIT, unix.SIGTERM, unix.SIGUSR1, unix.SIGUSR2,
 	unix.SIGALRM, unix.SIGWINCH, unix.SIGPIPE, unix.SIGTSTP,
 }
 
-// endsWait reports whether s ends locker while there is no child. For SIGTSTP it stops locker.
+// endsWait reports whether s ends locker while there is no job. For SIGTSTP it stops locker.
 func endsWait(s os.Signal) bool {
 	switch s {
 	case unix.SIGWINCH, unix.SIGPIPE:
@@ -35,22 +35,22 @@ func isTermination(s syscall.Signal) bool {
 	return s == unix.SIGHUP || s == unix.SIGINT || s == unix.SIGTERM
 }
 
-// die kills locker with the signal. Bash aborts a script on Ctrl-C only if its child dies of SIGINT,
-// and systemd counts death by SIGTERM as success. die returns for signals that Go ignores or turns
+// Die kills locker with the signal. Bash aborts a script on Ctrl-C only if its child dies of SIGINT,
+// and systemd counts death by SIGTERM as success. Die returns for signals that Go ignores or turns
 // into a stack dump, and in a container's first process, which cannot kill itself.
-func (e signalError) die() {
-	if signal.Ignored(e.signal) || unix.Getpid() == 1 {
+func Die(s syscall.Signal, jobHadTerminal bool) {
+	if signal.Ignored(s) || unix.Getpid() == 1 {
 		return
 	}
-	dies := isTermination(e.signal)
+	dies := isTermination(s)
 	if dies {
-		signal.Reset(e.signal)
+		signal.Reset(s)
 	}
 	switch {
-	case e.childOnly && (e.signal == unix.SIGINT || e.signal == unix.SIGQUIT):
-		_ = unix.Kill(0, e.signal) // the terminal would have signaled a calling script too
+	case jobHadTerminal && (s == unix.SIGINT || s == unix.SIGQUIT):
+		_ = unix.Kill(0, s) // the terminal would have signaled a calling script too
 	case dies:
-		_ = unix.Kill(unix.Getpid(), e.signal)
+		_ = unix.Kill(unix.Getpid(), s)
 	}
 	if dies {
 		<-time.NewTimer(time.Second).C // delivery is asynchronous

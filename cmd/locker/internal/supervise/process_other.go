@@ -1,0 +1,20 @@
+//go:build unix && !linux
+
+package supervise
+
+import "syscall"
+
+// These systems offer no portable way to list or adopt processes, so a job is its process group.
+
+func dieWithParent(*syscall.SysProcAttr) {}
+func adoptOrphans(bool) bool             { return false }
+func hasChildren() bool                  { return false }
+func canListProcesses() bool             { return false }
+func listProcesses() []process           { return nil }
+func readProcess(int) (process, bool)    { return process{}, false }
+func startsOtherJob(_, _ int) bool       { return false }
+
+type mark uint64
+
+func newMark() mark                  { return 0 }
+func (mark) apply() (restore func()) { return func() {} }

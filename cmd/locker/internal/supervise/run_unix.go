@@ -1,0 +1,257 @@
+//go:build unix
+
+package supervise
+
+import (
+	"cmp"
+	"errors"
+	"runtime"
+	"slices"
+	"syscall"
+	"time"
+
+	"golang.org/x/sys/unix"
+)
+
+// Supported reports whether [Run] works on this system. It needs Unix process groups.
+const Supported = true
+
+// job is a running Command. Only the goroutine that called Run uses it.
+type job struct {
+	Command
+	tree *tree
+	tty  *terminal
+
+	interrupt syscall.Signal     // the last termination signal that was forwarded
+	ending    bool               // the job was asked to exit or was killed, so nothing may be left behind
+	exiting   map[processID]bool // the processes that were asked to exit and did not ignore it
+	stopped   bool               // Stop has received a value
+	killAt    time.Time
+	kill      <-chan time.Time // fires at killAt
+
+	paused          bool // a SIGTSTP was forwarded
+	hungUp          bool // see hangUp
+	reportedForeign bool
+}
+
+// Run starts the job and waits for its leader. If the leader exits of its own accord, the processes
+// that it leaves behind continue. Otherwise Run ends them, and returns only when they are gone.
+// If the calling process dies, a watchdog kills the job.
+func Run(cmd Command) (Exit, error) {
+	runtime.LockOSThread() // the parent-death signal fires when the thread that forked ends
+	defer runtime.UnlockOSThread()
+	j := &job{Command: cmd, tty: openTerminal(), tree: newTree(), exiting: make(map[processID]bool)}
+	defer j.tree.close()
+	if err := j.start(); err != nil {
+		j.tty.take()
+		return Exit{}, err
+	}
+	status, err := j.supervise()
+	exit := Exit{HadTerminal: j.tty.take(), Interrupt: j.interrupt}
+	if status.Signaled() {
+		exit.Signal = status.Signal()
+		if exit.Signal == unix.SIGINT { // the terminal sends it to the job alone
+			exit.Interrupt = unix.SIGINT
+		}
+	} else {
+		exit.Code = status.ExitStatus()
+	}
+	return exit, err
+}
+
+func (j *job) start() error {
+	attributes := &syscall.SysProcAttr{Setpgid: true}
+	if j.tty.ours() && isTerminal(0) && isTerminal(1) && isTerminal(2) {
+		attributes.Foreground, attributes.Ctty = true, int(j.tty.file.Fd())
+		j.tty.lent = true
+	}
+	defer catchSIGTTOU()()
+	return j.tree.start(j.Path, j.Args, &syscall.ProcAttr{Env: j.Env, Files: []uintptr{0, 1, 2}, Sys: attributes})
+}
+
+// maxPoll is the longest interval at which a job that is ending is checked for processes.
+const maxPoll = 100 * time.Millisecond
+
+// supervise handles events until the job is over, and returns the leader's status.
+func (j *job) supervise() (unix.WaitStatus, error) {
+	changes := make(chan change)
+	go watchLeader(j.tree.leader, changes)
+	var (
+		last          change
+		poll          <-chan time.Time // set once the leader has exited
+		pause         = time.Millisecond
+		startWatchdog = time.NewTimer(watchdogDelay).C
+	)
+	for {
+		select {
+		case <-startWatchdog:
+			j.tree.startWatchdog()
+		case s := <-j.Signals.queue:
+			j.forward(s.(syscall.Signal))
+		case left := <-j.Stop:
+			j.stop(left)
+		case <-j.kill:
+			j.killAll()
+		case last = <-changes:
+			if last.isStop() {
+				j.suspend(last.status.StopSignal())
+				continue
+			}
+			if j.leaderExited(last.status); !j.ending {
+				j.tree.resume() // nobody else would resume what was stopped with the leader
+				return last.status, last.err
+			}
+			j.tree.leaderless, poll = true, time.NewTimer(0).C
+		case <-poll:
+			if j.windDown() {
+				return last.status, last.err
+			}
+			pause = min(2*pause, maxPoll)
+			poll = time.NewTimer(pause).C
+		}
+	}
+}
+
+// change is a stop or the exit of the leader.
+type change struct {
+	status unix.WaitStatus
+	err    error
+}
+
+// isStop does not use WaitStatus.Stopped, which is false after SIGSTOP on macOS and BSD.
+func (c change) isStop() bool { return c.err == nil && !c.status.Exited() && !c.status.Signaled() }
+
+// watchLeader sends the leader's changes until it has exited. It also reaps adopted orphans.
+func watchLeader(leader int, changes chan<- change) {
+	for {
+		var c change
+		var pid int
+		pid, c.err = unix.Wait4(-1, &c.status, unix.WUNTRACED, nil)
+		if errors.Is(c.err, unix.EINTR) || c.err == nil && pid != leader {
+			continue
+		}
+		if changes <- c; !c.isStop() {
+			return
+		}
+	}
+}
+
+func (j *job) forward(s syscall.Signal) {
+	switch s {
+	case unix.SIGPIPE: // the job gets its own
+	case unix.SIGTSTP:
+		j.paused = true
+		j.tree.signalGroup(s)
+	case unix.SIGTERM:
+		j.terminate(0)
+	default:
+		j.tree.signalGroup(s)
+	}
+	if isTermination(s) {
+		j.interrupt = s
+		j.reportForeign()
+	}
+}
+
+// stop ends the job within the given time, even if it is suspended.
+func (j *job) stop(left time.Duration) {
+	first := !j.stopped
+	j.stopped = true
+	if left <= 0 {
+		j.killAll()
+		return
+	}
+	j.killWithin(left)
+	if first {
+		j.terminate(0)
+		j.tree.signal(j.tree.members(), unix.SIGCONT)
+		j.reportForeign()
+	}
+}
+
+func (j *job) killWithin(left time.Duration) {
+	if at := time.Now().Add(left); j.kill == nil || at.Before(j.killAt) {
+		j.killAt, j.kill = at, time.NewTimer(left).C
+	}
+}
+
+func (j *job) killAll() {
+	j.ending = true
+	j.tree.sweep(unix.SIGKILL)
+	j.reportForeign()
+}
+
+// terminate sends SIGTERM, and records the processes that are now expected to exit. If the leader's
+// group has already had another signal, terminate spares the members that act on that one.
+func (j *job) terminate(had syscall.Signal) {
+	j.ending = true
+	members := j.tree.members() // before the signal, because a handler may go on to ignore it
+	if had == 0 {
+		j.tree.signalGroup(unix.SIGTERM) // first, or a script would see its step end and start the next
+	}
+	for _, p := range members {
+		inGroup := p.group == j.tree.leader
+		switch {
+		case inGroup && had != 0 && !p.ignores(had):
+		case p.ignores(unix.SIGTERM), p.nested: // a nested supervisor forwards the signal itself
+			continue
+		case !inGroup || had != 0, p.leftGroup():
+			_ = unix.Kill(p.pid, unix.SIGTERM)
+		}
+		j.exiting[p.processID] = true
+	}
+}
+
+// leaderExited ends the rest of the job, unless the leader has exited of its own accord.
+func (j *job) leaderExited(status unix.WaitStatus) {
+	had := j.interrupt
+	if status.Signaled() && slices.Contains([]syscall.Signal{unix.SIGHUP, unix.SIGINT, unix.SIGQUIT}, status.Signal()) {
+		had = cmp.Or(had, status.Signal()) // the terminal sends these to the whole group
+	}
+	switch {
+	case j.ending:
+	case had != 0, status.Signaled():
+		j.terminate(had)
+	case !j.Valid():
+		j.killAll()
+	}
+}
+
+// windDown reports whether an ending job is gone. A shell dies at once, but its workers may need
+// time to clean up. What remains after them has ignored the signal or started later, and is killed.
+func (j *job) windDown() (gone bool) {
+	reapChildren()
+	members := j.tree.members()
+	switch {
+	case slices.ContainsFunc(members, func(p process) bool { return j.exiting[p.processID] && p.state != stateZombie }):
+		j.tree.signal(members, unix.SIGCONT) // a stopped process cannot exit
+	case j.stopped || !j.Valid() || j.kill != nil && !time.Now().Before(j.killAt):
+		j.killAll()
+	case len(members) > 0:
+		j.killWithin(j.Grace)
+	default:
+		j.tree.resume()
+	}
+	return len(members) == 0
+}
+
+func reapChildren() {
+	for {
+		if pid, err := unix.Wait4(-1, nil, unix.WNOHANG, nil); pid <= 0 && !errors.Is(err, unix.EINTR) {
+			return
+		}
+	}
+}
+
+// reportForeign reports, once, the processes that cannot be signaled.
+func (j *job) reportForeign() {
+	if j.reportedForeign {
+		return
+	}
+	for _, p := range j.tree.members() {
+		if p.isForeign() {
+			j.reportedForeign = true
+			j.Report(ForeignError{PID: p.pid, Name: p.name})
+		}
+	}
+}

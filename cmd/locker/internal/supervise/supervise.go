@@ -1,0 +1,68 @@
+// Package supervise runs a job and makes sure that, once it must stop, all of it stops.
+//
+// The job's first process, the leader, gets its own process group, the caller's standard streams
+// and, if the caller is in the foreground, the terminal. On Linux the job also includes every
+// descendant of the leader, whatever its group or session, and even if its parent has exited. On
+// other Unix systems the job is the process group, and only the leader is waited for.
+//
+// The package takes over the calling process's signals and reaps its children, so a process can
+// supervise only one job at a time. The package prints nothing.
+package supervise
+
+import (
+	"errors"
+	"fmt"
+	"syscall"
+	"time"
+)
+
+// Command describes a job. Every field is required.
+type Command struct {
+	Path      string
+	Args, Env []string
+
+	// Signals are forwarded to the job. SIGTERM goes to all of it, the others to the leader's group.
+	Signals Signals
+
+	// Stop receives the time that the job has left. The job gets SIGTERM at once, and SIGKILL when
+	// the time is up. Zero sends only SIGKILL. A later value can only shorten the time.
+	Stop <-chan time.Duration
+
+	// Grace limits the wait for processes that ignored or missed a termination signal, counted from
+	// the exit of all that handled it. Then they are killed.
+	Grace time.Duration
+
+	// Valid reports whether the job may still run. If not, a suspended job is not resumed, and what
+	// the leader leaves behind is killed.
+	Valid func() bool
+
+	// Report receives [ErrCannotSuspend], [ErrNoTerminal] and [ForeignError] while the job runs.
+	Report func(error)
+}
+
+// Exit describes how a job's leader ended.
+type Exit struct {
+	Code        int            // if Signal is 0
+	Signal      syscall.Signal // that killed it
+	HadTerminal bool           // so the caller's process group got no signals from the terminal
+	Interrupt   syscall.Signal // with which a user or a supervisor asked for the end, or 0
+}
+
+var (
+	// ErrCannotSuspend reports that Ctrl-Z was ignored, because part of the job would keep running.
+	ErrCannotSuspend = errors.New("cannot suspend a process of another user")
+
+	// ErrNoTerminal reports that the job is being ended, because it waits for a terminal that it
+	// can never get.
+	ErrNoTerminal = errors.New("no shell can bring the job to the foreground")
+)
+
+// ForeignError reports a process of the job that the caller has no permission to signal.
+type ForeignError struct {
+	PID  int
+	Name string
+}
+
+func (e ForeignError) Error() string {
+	return fmt.Sprintf("process %d (%s) runs as another user", e.PID, e.Name)
+}

@@ -16,8 +16,7 @@ import (
 	"github.com/locker/locker"
 )
 
-// broken are deliberately broken lockers: a run that finds nothing wrong with one of them proves nothing of the others. They are
-// broken once in often.
+// broken holds lockers with planted bugs, which show that a run can detect violations.
 var broken = map[string]func(locker.Locker) locker.Locker{
 	"double":  func(l locker.Locker) locker.Locker { return double{disguised{l}} },
 	"overdue": func(l locker.Locker) locker.Locker { return overdue{l} },
@@ -28,8 +27,10 @@ var broken = map[string]func(locker.Locker) locker.Locker{
 	"choosy": func(l locker.Locker) locker.Locker { return &choosy{Locker: l} },
 	"tired":  func(l locker.Locker) locker.Locker { return &tired{Locker: l} },
 	"leaky":  func(l locker.Locker) locker.Locker { return leaky{l} },
+	"weak":   func(l locker.Locker) locker.Locker { return weak{l} },
 }
 
+// An occasional bug strikes once in this many calls.
 const often = 10
 
 func brokenNames() string { return strings.Join(slices.Sorted(maps.Keys(broken)), ", ") }
@@ -41,7 +42,7 @@ func breakIt(name string, l locker.Locker) locker.Locker {
 	return broken[name](l)
 }
 
-// double excludes nobody now and then: it locks another key instead.
+// double occasionally locks another key than the requested one.
 type double struct{ disguised }
 
 func (d double) Acquire(ctx context.Context, req locker.Request) (locker.Lease, error) {
@@ -53,14 +54,14 @@ func (d double) Acquire(ctx context.Context, req locker.Request) (locker.Lease, 
 	return disguise(real, asked, real.Token), err
 }
 
-// disguise makes a lease look like another.
+// disguise returns a lease with another key and token.
 func disguise(real locker.Lease, key string, token uint64) locker.Lease {
 	lease := real
 	lease.Key, lease.Token, lease.State = key, token, real
 	return lease
 }
 
-// undisguised is the real lease. A clean-up names no lease that was disguised.
+// undisguised returns the real lease. A withdrawal is never disguised.
 func undisguised(lease locker.Lease) locker.Lease {
 	if real, ok := lease.State.(locker.Lease); ok {
 		return real
@@ -80,7 +81,7 @@ func (d disguised) Release(ctx context.Context, lease locker.Lease) error {
 	return d.Locker.Release(ctx, undisguised(lease))
 }
 
-// overdue believes past the deadline: whatever the server answers to a renewal, and whether it does, counts as a success.
+// overdue reports every renewal as a success.
 type overdue struct{ locker.Locker }
 
 func (o overdue) Extend(ctx context.Context, lease locker.Lease) (locker.Lease, error) {
@@ -93,11 +94,11 @@ func (o overdue) Extend(ctx context.Context, lease locker.Lease) (locker.Lease, 
 	return fresh, nil
 }
 
-// token gives a token twice now and then.
+// token occasionally repeats a token.
 type token struct {
 	disguised
 	mu    sync.Mutex
-	given map[string]uint64 // the last of each key
+	given map[string]uint64 // the last token of each key
 }
 
 func (t *token) Acquire(ctx context.Context, req locker.Request) (locker.Lease, error) {
@@ -112,7 +113,7 @@ func (t *token) Acquire(ctx context.Context, req locker.Request) (locker.Lease, 
 	return disguise(real, req.Key, given), err
 }
 
-// kept never gives a lock back now and then, and renews it for ever.
+// kept occasionally ignores a release, and renews that lock forever.
 type kept struct{ locker.Locker }
 
 func (k kept) Release(ctx context.Context, lease locker.Lease) error {
@@ -127,7 +128,7 @@ func (k kept) Release(ctx context.Context, lease locker.Lease) error {
 	return nil
 }
 
-// choosy has one of the locks some times, and then never again.
+// choosy hangs on one key after its first few requests.
 type choosy struct {
 	locker.Locker
 	mu  sync.Mutex
@@ -165,7 +166,7 @@ func (t *tired) Extend(ctx context.Context, lease locker.Lease) (locker.Lease, e
 	return t.Locker.Extend(ctx, lease)
 }
 
-// leaky leaves a goroutine behind now and then.
+// leaky occasionally leaks a goroutine.
 type leaky struct{ locker.Locker }
 
 func (l leaky) Release(ctx context.Context, lease locker.Lease) error {
@@ -173,4 +174,12 @@ func (l leaky) Release(ctx context.Context, lease locker.Lease) error {
 		go func() { select {} }()
 	}
 	return l.Locker.Release(ctx, lease)
+}
+
+// weak gives every writer a reader's lease. It is harmless without Capabilities.Shared.
+type weak struct{ locker.Locker }
+
+func (w weak) Acquire(ctx context.Context, req locker.Request) (locker.Lease, error) {
+	req.Shared = w.Capabilities().Shared
+	return w.Locker.Acquire(ctx, req)
 }

@@ -16,67 +16,69 @@ import (
 	"github.com/locker/locker/internal/clock"
 )
 
-// event is one line of a history, and what a worker tells the process that started it. Times count from the beginning of the
-// run, by the clock that all processes of a host share.
+// event is one line of a history, and a worker's message to the parent process. Times count from
+// the start of the run, on a clock that all processes of the host share.
 type event struct {
 	At     time.Duration `json:"at"`
 	Kind   string        `json:"kind"`
 	Worker int           `json:"worker"` // 0 is the nemesis and the servers
 	Life   int           `json:"life,omitempty"`
-	Lock   int           `json:"lock,omitempty"` // counts the locks of one life
+	Lock   int           `json:"lock,omitempty"` // numbers the locks of one process
 	Key    string        `json:"key,omitempty"`
 	Token  uint64        `json:"token,omitempty"`
-	Call   time.Duration `json:"call,omitempty"`  // of an acquired lock: when it was asked for
-	Until  time.Duration `json:"until,omitempty"` // of a held lock: its deadline
-	Text   string        `json:"text,omitempty"`  // which fault, or what a call answered
+	Shared bool          `json:"shared,omitempty"` // the lock is a reader's
+	Call   time.Duration `json:"call,omitempty"`   // when the lock was requested
+	Until  time.Duration `json:"until,omitempty"`  // the lock's deadline
+	Text   string        `json:"text,omitempty"`   // the fault, or the result of a call
 
-	Ask     int      `json:"ask,omitempty"`     // of a look or a write: what the answer repeats
-	Seen    versions `json:"seen,omitzero"`     // of a write: what it is based on
-	Refused bool     `json:"refused,omitempty"` // of a write: by the guard
-	Sure    bool     `json:"sure,omitempty"`    // of a belief: the lock was trusted after the write, too
-	Left    int      `json:"left,omitempty"`    // of a bye: open connections; and Key, if it could not be had, with Token, if it was lost
+	Ask     int      `json:"ask,omitempty"`     // look, write: matches the reply to the request
+	Seen    versions `json:"seen,omitzero"`     // write: the versions that were read
+	Refused bool     `json:"refused,omitempty"` // write: the guard rejected it
+	Sure    bool     `json:"sure,omitempty"`    // believed: the lock was still valid after the write
+	Left    int      `json:"left,omitempty"`    // bye: open connections; Key names a lock that failed, and Token is set if it was lost
 
-	Slow time.Duration `json:"slow,omitempty"` // of a told: how late the process was served meanwhile
+	Slow time.Duration `json:"slow,omitempty"` // told: how long the process was stalled
 }
 
 // The kinds of events.
 const (
-	kindReady    = "ready"    // a worker has reached its server
-	kindAcquired = "acquired" // the work begins to believe
-	kindRenewed  = "renewed"  // it believes until a later deadline, perhaps
-	kindTold     = "told"     // it has just heard that the lock is lost, or found out
+	kindReady    = "ready"    // a worker has connected
+	kindAcquired = "acquired" // it starts to rely on a lock
+	kindRenewed  = "renewed"  // it reports the current deadline
+	kindTold     = "told"     // it has learned that the lock is lost
 	kindLook     = "look"     // it reads the registers
 	kindWrite    = "write"    // it writes to them
-	kindBelieved = "believed" // it believes no longer; At is the end of the belief
-	kindReleased = "released" // Release has answered
-	kindFailed   = "failed"   // Acquire has answered an error
-	kindFault    = "fault"    // the nemesis does harm, or undoes it
-	kindHeal     = "heal"     // everything works again
-	kindProgress = "progress" // everybody and every key had a lock since
-	kindEnded    = "ended"    // a process is gone
+	kindBelieved = "believed" // it stopped relying on the lock at At
+	kindReleased = "released" // Release has returned
+	kindFailed   = "failed"   // Acquire has failed
+	kindFault    = "fault"    // a fault starts or ends
+	kindHeal     = "heal"     // all faults have ended
+	kindProgress = "progress" // every worker and every key has had a grant since then
+	kindEnded    = "ended"    // a process has exited
 	kindBye      = "bye"      // a worker has closed everything
 	kindVerdict  = "verdict"
 )
 
-// endOf begins the Text of a fault that is undone.
+// endOf is the prefix of the Text that marks the end of a fault.
 const endOf = "end of "
 
-// leaderStops begins the Text of the fault that the member of a cluster which leads stands still; by which other fault follows.
+// leaderStops is the prefix of the Text that marks a pause of the cluster's leader. The text of the
+// pause follows.
 const leaderStops = "leader paused: "
 
-// versions are those of a key's two registers.
+// versions holds the versions of a key's two registers.
 type versions struct {
 	Guarded int `json:"guarded,omitempty"`
 	Plain   int `json:"plain,omitempty"`
 }
 
-// now is a moment by the clock that all processes share.
+// now returns the time since epoch on the clock that all processes share.
 func now(epoch time.Duration) time.Duration { return clock.System().Now().Boot - epoch }
 
-// seconds is a moment as people read it.
+// seconds formats a time for people.
 func seconds(d time.Duration) string { return fmt.Sprintf("%.6f s", d.Seconds()) }
 
-// String is the event on one line.
+// String formats the event on one line.
 func (e event) String() string {
 	who := fmt.Sprintf("worker %d", e.Worker)
 	if e.Worker == 0 {
@@ -85,6 +87,9 @@ func (e event) String() string {
 	text := fmt.Sprintf("%-12s  %-9s %-8s", seconds(e.At), who, e.Kind)
 	if e.Key != "" {
 		text += fmt.Sprintf(" %s token %d", e.Key, e.Token)
+	}
+	if e.Shared {
+		text += " (shared)"
 	}
 	switch e.Kind {
 	case kindAcquired:
@@ -100,15 +105,15 @@ func (e event) String() string {
 	return strings.TrimSpace(text + " " + e.Text)
 }
 
-// history is the file of a run. A goroutine of its own writes it: a disk may stand still for seconds, and workers that hold locks
-// wait for answers which are noted first.
+// history is the event log of a run. A separate goroutine writes it, because a disk can stall for
+// seconds while workers that hold locks wait for replies.
 type history struct {
 	file *os.File
-	done chan error // how writing ended
+	done chan error // the result of write
 
 	mu     sync.Mutex
 	more   *sync.Cond
-	lines  []byte // that are not written yet
+	lines  []byte // not yet written
 	closed bool
 }
 
@@ -123,11 +128,11 @@ func newHistory(path string) (*history, error) {
 	return h, nil
 }
 
-// note takes an event to be written. What goes wrong is told by close.
+// note queues an event for writing. Write errors are returned by close.
 func (h *history) note(e event) {
 	line, err := json.Marshal(e)
 	if err != nil {
-		panic(err) // an event has nothing that JSON has no words for
+		panic(err) // every field of an event can be encoded
 	}
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -163,7 +168,7 @@ func (h *history) close() error {
 	return errors.Join(<-h.done, h.file.Close())
 }
 
-// readHistory reads the events of a span.
+// readHistory returns the events between from and to.
 func readHistory(path string, from, to time.Duration) (events []event, err error) {
 	file, err := os.Open(path)
 	if err != nil {

@@ -12,7 +12,7 @@ import (
 	"time"
 )
 
-// Workers hold locks while what they say is noted: a disk that stands still must not keep them.
+// Workers hold locks while their events are recorded, so a stalled disk must not block them.
 func TestHistoryDoesNotWaitForTheDisk(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "slow")
 	if err := syscall.Mkfifo(path, 0o600); err != nil {
@@ -23,7 +23,7 @@ func TestHistoryDoesNotWaitForTheDisk(t *testing.T) {
 		t.Fatal(err)
 	}
 	const events = 100
-	long := strings.Repeat("x", 10_000) // together they are more than the pipe takes
+	long := strings.Repeat("x", 10_000) // in total more than the pipe's buffer
 	noted := make(chan struct{})
 	go func() {
 		defer close(noted)

@@ -11,65 +11,70 @@ import (
 	"github.com/locker/locker"
 )
 
-// judge hears every event as it comes, and says what contradicts what is promised of locks.
+// judge checks each event against the guarantees as it arrives.
 type judge struct {
 	caps    locker.Capabilities
-	cluster bool // of servers, one of which may take over from another; they keep what they have answered
-	keeps   bool // the only server does, too, whatever Capabilities fear
+	cluster bool // the servers can fail over, and keep what they have acknowledged
+	keeps   bool // the single server is durable too, whatever Capabilities say
 	ttl     time.Duration
-	memory  time.Duration // how long what is over can still meet something new: as long as a process is stopped, and more
+	memory  time.Duration // how long an ended lock is remembered; longer than any pause of a process
 	guard   locker.Guard
 
 	keys      map[string]*keyState
 	open      map[hold]*belief
 	evictions []eviction
-	stops     map[int]eviction // the last one of each worker's process
+	stops     map[int]eviction // the last pause of each worker
 
-	// Of progress: when everything works again (0: it does not yet), when each worker that lives had reached its server, and the
-	// first lock since then of each key and of each worker.
+	// For the progress check: when the faults last ended (0 if never), when each live worker
+	// connected, and the first grant since then for each key and each worker.
 	healed time.Duration
 	ready  map[string]time.Duration
 	first  map[string]time.Duration
 
-	locks, lost, writes, refused, overwritten, excused int
+	locks, reads, lost, writes, refused, overwritten, excused int
 }
 
-// hold names one lock of one life of a worker.
+// hold identifies one lock of one worker process.
 type hold struct{ worker, life, lock int }
 
-// belief is the time in which the work relied on one lock.
+// belief is the interval in which a worker relied on a lock.
 type belief struct {
 	hold
 	key            string
 	token          uint64
-	call, from, to time.Duration // asked for, or known not to be granted before; from then on, and until then
-	until          time.Duration // the deadline that it has told last
-	wrote, over    int           // the version that it has written to the plain register, and the one that it had read
-	sure           bool          // that write was surely made in this time
-	refused        bool          // by the guard
+	shared         bool
+	call, from, to time.Duration // the earliest possible time of the grant, and the interval
+	until          time.Duration // the last reported deadline
+	wrote, over    int           // the versions of the plain register that it wrote and had read
+	sure           bool          // the lock was still valid after that write
+	refused        bool          // the guard rejected the write
 }
 
-// keyState is what is known of one key.
+// excludes reports whether two locks on one key must not overlap.
+func (b *belief) excludes(other *belief) bool { return !b.shared || !other.shared }
+
+// keyState is the judge's state for one key.
 type keyState struct {
-	recent []*belief // that are not forgotten
-	token  uint64    // the greatest that is forgotten
+	recent []*belief // the locks that are still remembered
+	token  uint64    // the highest token among the forgotten locks
+	writer uint64    // the same among writers
 	versions
 }
 
-// eviction is a time in which locks of a worker, or of all (0), may have been freed early.
+// eviction is an interval in which a worker's locks may have been freed early. Worker 0 means all.
 type eviction struct {
 	worker   int
 	from, to time.Duration
 	by       string // the fault
 }
 
-// violation is a promise that was broken.
+// violation is a broken guarantee.
 type violation struct {
 	Kind     string // "overlap", "late", "token", "guard", "register", "progress", "renewal", "leak", "crash"
 	Text     string
-	Key      string // "" if it is not about one
+	Key      string // "" if no key is involved
 	From, To time.Duration
-	Holds    []hold // whose locks it is about
+	Holds    []hold // the locks involved
 }
 
 func (v *violation) Error() string { return v.Kind + ": " + v.Text }
@@ -83,7 +88,7 @@ func newJudge(caps locker.Capabilities, ttl time.Duration, cluster, keeps bool) 
 
 const always = time.Duration(1<<63 - 1)
 
-// hear takes an event. The answer is for looks and writes.
+// hear checks an event. It returns a reply only for a read or write of the registers.
 func (j *judge) hear(e event) (answer order, v *violation) {
 	b := j.open[hold{e.Worker, e.Life, e.Lock}]
 	switch {
@@ -95,7 +100,7 @@ func (j *judge) hear(e event) (answer order, v *violation) {
 		for i := range j.evictions {
 			ev, late := &j.evictions[i], time.Duration(0)
 			if j.cluster {
-				late = j.ttl // a leader that stood still goes on where it stood, and has much to do
+				late = j.ttl // a resumed leader first works through its backlog
 			}
 			ev.to = min(ev.to, e.At+late)
 		}
@@ -121,11 +126,11 @@ func (j *judge) hear(e event) (answer order, v *violation) {
 	return answer, v
 }
 
-// tardy is how late the work may be told, without the time in which its process was not served. In an hour on a machine with five times as
-// much to do as it can, the latest was 15 ms.
+// tardy is how long after its deadline a worker may learn of a loss, not counting scheduling
+// stalls. The worst seen in an hour on a machine with five times more load than CPU was 15 ms.
 const tardy = 100 * time.Millisecond
 
-// told judges whether the work was told of a loss by the deadline, as far as its process could run.
+// told checks that a worker learned of a loss by the deadline, unless its process could not run.
 func (j *judge) told(b *belief, e event) *violation {
 	stop, stopped := j.stops[e.Worker]
 	if late := e.At - e.Until - e.Slow; late > tardy && (!stopped || stop.to < e.Until || stop.from > e.At) {
@@ -136,9 +141,9 @@ func (j *judge) told(b *belief, e event) *violation {
 	return nil
 }
 
-// fault notes that locks may be freed early, where EarlyFree says so: those of a worker whose connections are reset, and all that
-// were granted before a server that forgets them has started again. In a cluster only a leader that stands still does harm, and
-// perhaps for a while when it goes on.
+// fault records when Capabilities.EarlyFree allows locks to be freed early. A reset affects the
+// locks of one worker. A restart that loses data affects all locks granted before it. In a cluster,
+// only a paused leader counts, until shortly after it resumes.
 func (j *judge) fault(e event) {
 	names := func(what locker.EarlyFree) bool { return j.caps.EarlyFree&what != 0 }
 	fault, _, _ := strings.Cut(e.Text, " ")
@@ -148,7 +153,7 @@ func (j *judge) fault(e event) {
 		j.stops[e.Worker] = eviction{e.Worker, e.At, always, e.Text}
 	case e.Text == endOf+"stop":
 		j.stops[e.Worker] = eviction{e.Worker, j.stops[e.Worker].from, e.At, e.Text}
-	case e.Worker > 0 && fault == "reset" && names(locker.EarlyFreeDisconnect): // told just before it happens
+	case e.Worker > 0 && fault == "reset" && names(locker.EarlyFreeDisconnect): // reported just before it happens
 		j.evictions = append(j.evictions, eviction{e.Worker, e.At, e.At + j.ttl/10, e.Text})
 	case stops && !j.cluster && !j.keeps && names(locker.EarlyFreeRestart):
 		j.evictions = append(j.evictions, eviction{0, e.At, always, e.Text})
@@ -167,18 +172,24 @@ func (j *judge) fault(e event) {
 	}
 }
 
-// acquired begins a belief. Of two locks the later has the greater token. Which one that is their beliefs tell: the answer to a grant
-// can only come after that to a later one if the lock was freed early meanwhile.
+// acquired starts a belief and checks its token. Grants are ordered by when they were reported: the
+// reply to a grant can follow the reply to a later one only if the lock was freed early.
 func (j *judge) acquired(e event) *violation {
 	j.locks++
-	for _, name := range []string{e.Key, workerName(e.Worker)} {
+	served := []string{workerName(e.Worker), e.Key}
+	if e.Shared {
+		j.reads++
+		served = served[:1] // a key makes progress only with a writer: a stuck reader would admit other readers
+	}
+	for _, name := range served {
 		if j.first[name] == 0 && j.healed > 0 && e.At >= j.healed {
 			j.first[name] = e.At
 		}
 	}
-	// The deadline counts from before the request that was granted: who has waited for long was not granted the lock when it began to.
+	// The deadline counts from before the successful request, so it shows that a long wait was not
+	// granted at its start.
 	call := max(e.Call, min(e.Until-j.ttl, e.At))
-	b := &belief{hold: hold{e.Worker, e.Life, e.Lock}, key: e.Key, token: e.Token, call: call, from: e.At, to: always, until: e.Until}
+	b := &belief{hold: hold{e.Worker, e.Life, e.Lock}, key: e.Key, token: e.Token, shared: e.Shared, call: call, from: e.At, to: always, until: e.Until}
 	key := j.keys[e.Key]
 	if key == nil {
 		key = new(keyState)
@@ -191,13 +202,17 @@ func (j *judge) acquired(e event) *violation {
 			early, late = b, a
 		}
 		ordered := early.from <= late.call || late.from < late.until && !j.evicted(late, late.call, late.from)
-		if early.token == late.token || ordered && early.token > late.token {
+		if early.token == late.token || ordered && a.excludes(b) && early.token > late.token {
 			return about("token", early, late, "tokens of %s did not increase: worker %d got %d, then worker %d got %d",
 				b.key, early.worker, early.token, late.worker, late.token)
 		}
 	}
-	if b.token <= key.token {
-		return about("token", b, b, "tokens of %s did not increase: worker %d got %d long after %d was issued", b.key, b.worker, b.token, key.token)
+	floor := key.token
+	if b.shared {
+		floor = key.writer
+	}
+	if b.token <= floor {
+		return about("token", b, b, "tokens of %s did not increase: worker %d got %d long after %d was issued", b.key, b.worker, b.token, floor)
 	}
 	key.recent = append(key.recent, b)
 	j.open[b.hold] = b
@@ -206,13 +221,14 @@ func (j *judge) acquired(e event) *violation {
 
 func workerName(i int) string { return fmt.Sprint("worker ", i) }
 
-// startTimeout is how long a process may take to begin.
+// startTimeout is how long a worker may take to start.
 const startTimeout = 20 * time.Second
 
-// waiting names the first of the keys and workers that had no lock within bound since everything works again, or since the
-// process had begun; late tells that it is too late for one. At the end it answers how long the slowest took.
+// waiting returns a key or worker that has had no grant since the faults ended or the worker
+// started, or "" if there is none. late reports that it has missed the bound. slowest is the
+// longest time that any of them took.
 func (j *judge) waiting(keys []string, workers int, bound, at time.Duration) (who string, late bool, slowest time.Duration) {
-	const news = time.Second // on its way
+	const news = time.Second // allows for events in transit
 	look := func(name string, since time.Duration) {
 		first := j.first[name]
 		slowest = max(slowest, first-since)
@@ -236,7 +252,7 @@ func (j *judge) waiting(keys []string, workers int, bound, at time.Duration) (wh
 	return who, late, slowest
 }
 
-// forget drops what can meet nothing new.
+// forget drops the locks and faults that are too old to conflict with a new lock.
 func (j *judge) forget(key *keyState, at time.Duration) {
 	if len(key.recent) == 0 || key.recent[0].from > at-2*j.memory {
 		return
@@ -246,13 +262,16 @@ func (j *judge) forget(key *keyState, at time.Duration) {
 		if old {
 			key.token = max(key.token, b.token)
 		}
+		if old && !b.shared {
+			key.writer = max(key.writer, b.token)
+		}
 		return old
 	})
 	j.evictions = slices.DeleteFunc(j.evictions, func(e eviction) bool { return e.to < at-2*j.memory })
 }
 
-// register lets the work look at both registers of a key, or write to them. Behind the guard a look counts as much as a write:
-// it refuses everybody with a smaller token from then on, so nothing is written over what a look has not shown.
+// register reads or writes both registers of a key. A read raises the guard's token as a write
+// does, so no write can replace a version that its worker has not read.
 func (j *judge) register(b *belief, e event) (answer order, v *violation) {
 	key := j.keys[e.Key]
 	answer = order{Do: doAnswer, Ask: e.Ask}
@@ -283,7 +302,7 @@ func (j *judge) register(b *belief, e event) (answer order, v *violation) {
 	return answer, v
 }
 
-// gone ends the beliefs of a process that is gone, and lived until then.
+// gone ends the beliefs of a process that exited at the given time.
 func (j *judge) gone(worker, life int, at time.Duration) (v *violation) {
 	for h, b := range j.open {
 		if h.worker == worker && h.life == life {
@@ -296,12 +315,12 @@ func (j *judge) gone(worker, life int, at time.Duration) (v *violation) {
 	return v
 }
 
-// ended judges a belief that is over: whether the guard refused who had the lock; and, with all others that are over, who believed at
-// the same time, and who wrote over what another had surely written under the lock.
+// ended checks a finished belief against the other finished ones for overlaps and lost updates. It
+// also checks that the guard did not reject a valid holder.
 func (j *judge) ended(b *belief) *violation {
 	delete(j.open, b.hold)
 	for _, a := range j.keys[b.key].recent {
-		if a == b || j.open[a.hold] != nil {
+		if a == b || !a.excludes(b) || j.open[a.hold] != nil {
 			continue
 		}
 		early, late := a, b
@@ -317,7 +336,7 @@ func (j *judge) ended(b *belief) *violation {
 			v = about("register", early, late, "workers %d (token %d) and %d (token %d) wrote to the register of %s under the lock, and one update was lost",
 				early.worker, early.token, late.worker, late.token, b.key)
 		}
-		first := early // that was granted: its answer may have come last
+		first := early // the first grant, whose reply may have arrived last
 		if late.token < first.token {
 			first = late
 		}
@@ -335,14 +354,14 @@ func (j *judge) ended(b *belief) *violation {
 	return nil
 }
 
-// evicted tells whether a lock may have been freed early within this time.
+// evicted reports whether a lock may have been freed early between from and to.
 func (j *judge) evicted(b *belief, from, to time.Duration) bool {
 	return slices.ContainsFunc(j.evictions, func(e eviction) bool {
 		return (e.worker == 0 || e.worker == b.worker) && e.to >= from && e.from <= to
 	})
 }
 
-// about is a violation that two locks of a key are about, or one.
+// about returns a violation that involves two locks of a key. They may be the same lock.
 func about(kind string, early, late *belief, format string, args ...any) *violation {
 	v := &violation{Kind: kind, Key: late.key, From: early.from, To: late.from, Holds: []hold{early.hold, late.hold}, Text: fmt.Sprintf(format, args...)}
 	for _, b := range []*belief{early, late} {

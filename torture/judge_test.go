@@ -11,7 +11,7 @@ import (
 	"github.com/locker/locker"
 )
 
-// lock is what a worker says of a lock that it asked for at call, believed in from then on, and gave up.
+// lock returns the events of a lock that was requested at call and relied on between from and to.
 func lock(worker int, token uint64, call, from, to time.Duration) []event {
 	return []event{
 		{Kind: kindAcquired, Worker: worker, Life: 1, Lock: int(token), Key: "k", Token: token, Call: call, At: from, Until: from + 100},
@@ -19,9 +19,16 @@ func lock(worker int, token uint64, call, from, to time.Duration) []event {
 	}
 }
 
-// use is a look or a write of a worker's lock.
+// use returns a read or write of the registers under a worker's lock.
 func use(kind string, worker int, token uint64, at time.Duration, guarded int) event {
 	return event{Kind: kind, Worker: worker, Life: 1, Lock: int(token), Key: "k", Token: token, At: at, Seen: versions{Guarded: guarded}}
+}
+
+// read is lock for a reader.
+func read(worker int, token uint64, call, from, to time.Duration) []event {
+	events := lock(worker, token, call, from, to)
+	events[0].Shared, events[1].Shared = true, true
+	return events
 }
 
 func fault(worker int, at time.Duration, text string) event {
@@ -34,7 +41,7 @@ func TestJudge(t *testing.T) {
 		e.Sure = true
 		return e
 	}
-	expired := func(e event) event { // when its answer came
+	expired := func(e event) event { // before its reply arrived
 		e.Until = e.At - 1
 		return e
 	}
@@ -76,6 +83,15 @@ func TestJudge(t *testing.T) {
 			fault(0, 15, leaderStops+"pause server 1"), fault(0, s, endOf+"pause server 1"),
 			lock(1, 5, 3*s, 3*s+20, 0)[0], lock(2, 6, 3*s, 3*s+50, 0)[0], lock(1, 5, 3*s, 3*s+20, 3*s+60)[1], lock(2, 6, 3*s, 3*s+50, 3*s+90)[1],
 		}, want: []string{"overlap"}},
+		"two readers at once":               {events: append(read(1, 5, 10, 20, 60), read(2, 6, 40, 50, 90)...)},
+		"a writer beside a reader":          {events: append(read(1, 5, 10, 20, 60), b...), want: []string{"overlap"}},
+		"a reader beside a writer":          {events: append(read(2, 6, 40, 50, 90), a...), want: []string{"overlap"}},
+		"readers' tokens out of order":      {events: append(read(1, 5, 10, 20, 30), read(2, 4, 35, 40, 50)...)},
+		"readers' tokens long apart":        {events: append(read(1, 5, 10, 20, 30), read(2, 4, 99*s, 99*s, 99*s+1)...)},
+		"readers with one token":            {events: append(read(1, 5, 10, 20, 30), read(2, 5, 35, 40, 50)...), want: []string{"token"}},
+		"a writer below a reader":           {events: append(read(1, 5, 10, 20, 30), lock(2, 4, 35, 40, 50)...), want: []string{"token"}},
+		"a reader below a writer":           {events: append(lock(1, 5, 10, 20, 30), read(2, 4, 35, 40, 50)...), want: []string{"token"}},
+		"a reader below a writer long ago":  {events: append(lock(1, 5, 10, 20, 30), read(2, 4, 99*s, 99*s, 99*s+1)...), want: []string{"token"}},
 		"the same token":                    {events: append(lock(1, 5, 10, 20, 30), lock(2, 5, 15, 30, 40)...), want: []string{"token"}},
 		"a smaller token later":             {events: append(lock(1, 5, 10, 20, 30), lock(2, 4, 25, 30, 40)...), want: []string{"token"}},
 		"a smaller token, but asked before": {events: append(lock(1, 5, 10, 20, 30), lock(2, 4, 15, 30, 40)...), want: []string{"token"}},
@@ -110,7 +126,7 @@ func TestJudge(t *testing.T) {
 	}
 }
 
-// TestJudgeKilled: who is killed believes until then, or until its deadline.
+// A killed worker relies on its lock until it is killed, or until the deadline if that is earlier.
 func TestJudgeKilled(t *testing.T) {
 	for killed, want := range map[time.Duration]bool{20: false, 40: false, 70: true, 999: true} {
 		j := newJudge(locker.Capabilities{}, time.Second, false, false)
@@ -125,7 +141,7 @@ func TestJudgeKilled(t *testing.T) {
 	}
 }
 
-// TestWaiting: everybody and every key needs a lock in time.
+// Every worker and every key needs a grant within the bound.
 func TestWaiting(t *testing.T) {
 	const bound = 10 * time.Second
 	heal, ready := event{Kind: kindHeal, At: 1}, func(worker int, at time.Duration) event {
@@ -140,21 +156,22 @@ func TestWaiting(t *testing.T) {
 		who    string
 		late   bool
 	}{
-		"nobody yet":            {[]event{heal, ready(1, 2), ready(2, 2)}, 3, "worker 1", false},
-		"a worker is missing":   {[]event{heal, ready(1, 2), ready(2, 2), got(1, "a", 3), got(1, "b", 4)}, 5, "worker 2", false},
-		"a key is missing":      {[]event{heal, ready(1, 2), ready(2, 2), got(1, "a", 3), got(2, "a", 4)}, 5, "b", false},
-		"nothing is missing":    {[]event{heal, ready(1, 2), ready(2, 2), got(1, "a", 3), got(2, "b", 4)}, 5, "", false},
-		"that was before":       {[]event{ready(1, 0), ready(2, 0), got(1, "a", 1), {Kind: kindHeal, At: 2}, got(2, "b", 4)}, 5, "worker 1", false},
-		"a key is late":         {[]event{heal, ready(1, 2), ready(2, 2), got(1, "a", 3), got(2, "a", 4)}, 2 * bound, "b", true},
-		"it came too late":      {[]event{heal, ready(1, 2), ready(2, 2), got(1, "a", 3), got(2, "b", bound+3)}, bound + 4, "worker 2", true},
-		"still beginning":       {[]event{heal, ready(1, 2), got(1, "a", 3), got(1, "b", 4)}, bound + 3*time.Second, "worker 2", false},
-		"it has never begun":    {[]event{heal, ready(1, 2), got(1, "a", 3), got(1, "b", 4)}, bound + 2*startTimeout, "worker 2", true},
-		"killed and not begun":  {[]event{ready(1, 0), ready(2, 0), {Kind: kindEnded, Worker: 2}, heal, got(1, "a", 3), got(1, "b", 4)}, bound + 3*time.Second, "worker 2", false},
-		"it began late as well": {[]event{heal, ready(1, 2), ready(2, 5*time.Second), got(1, "a", 3), got(2, "b", bound+4)}, bound + 5, "b", true},
+		"nobody yet":              {[]event{heal, ready(1, 2), ready(2, 2)}, 3, "worker 1", false},
+		"a worker is missing":     {[]event{heal, ready(1, 2), ready(2, 2), got(1, "a", 3), got(1, "b", 4)}, 5, "worker 2", false},
+		"a key is missing":        {[]event{heal, ready(1, 2), ready(2, 2), got(1, "a", 3), got(2, "a", 4)}, 5, "b", false},
+		"a key had only a reader": {[]event{heal, ready(1, 2), ready(2, 2), got(1, "a", 3), {Kind: kindAcquired, Worker: 2, Key: "b", Token: 4, Shared: true, At: 4}}, 5, "b", false},
+		"nothing is missing":      {[]event{heal, ready(1, 2), ready(2, 2), got(1, "a", 3), got(2, "b", 4)}, 5, "", false},
+		"that was before":         {[]event{ready(1, 0), ready(2, 0), got(1, "a", 1), {Kind: kindHeal, At: 2}, got(2, "b", 4)}, 5, "worker 1", false},
+		"a key is late":           {[]event{heal, ready(1, 2), ready(2, 2), got(1, "a", 3), got(2, "a", 4)}, 2 * bound, "b", true},
+		"it came too late":        {[]event{heal, ready(1, 2), ready(2, 2), got(1, "a", 3), got(2, "b", bound+3)}, bound + 4, "worker 2", true},
+		"still beginning":         {[]event{heal, ready(1, 2), got(1, "a", 3), got(1, "b", 4)}, bound + 3*time.Second, "worker 2", false},
+		"it has never begun":      {[]event{heal, ready(1, 2), got(1, "a", 3), got(1, "b", 4)}, bound + 2*startTimeout, "worker 2", true},
+		"killed and not begun":    {[]event{ready(1, 0), ready(2, 0), {Kind: kindEnded, Worker: 2}, heal, got(1, "a", 3), got(1, "b", 4)}, bound + 3*time.Second, "worker 2", false},
+		"it began late as well":   {[]event{heal, ready(1, 2), ready(2, 5*time.Second), got(1, "a", 3), got(2, "b", bound+4)}, bound + 5, "b", true},
 	} {
 		j := newJudge(locker.Capabilities{}, time.Second, false, false)
 		for _, e := range c.events {
-			_, _ = j.hear(e) // tokens are not what this is about
+			_, _ = j.hear(e) // token violations do not matter here
 		}
 		if who, late, _ := j.waiting([]string{"a", "b"}, 2, bound, c.at); who != c.who || late != c.late {
 			t.Errorf("%s: %s, want %s", name, fmt.Sprint(who, late), fmt.Sprint(c.who, c.late))

@@ -20,8 +20,8 @@ import (
 	"github.com/locker/locker/internal/servertest"
 )
 
-// leftovers looks for what is left at the servers: all workers have given back everything, and what those that were killed had
-// left has run out.
+// leftovers checks that nothing is left on the servers. By now the workers have released their
+// locks, and the leases of killed workers have expired.
 func (r *run) leftovers(ctx context.Context) (err error) {
 	for deadline := time.Now().Add(5*time.Second + 10*slack()); ; pause(ctx, 10*time.Millisecond) {
 		n, err := r.target.connections()
@@ -77,9 +77,9 @@ func (r *run) leftovers(ctx context.Context) (err error) {
 	return nil
 }
 
-// connections counts those of the target's own servers, their clients' ends that are gone included.
+// connections counts the TCP connections of the target's own servers, including half-closed ones.
 func (t *target) connections() (n int, err error) {
-	const listens, over = "0A", "06" // as /proc has them; over is TIME_WAIT
+	const listens, over = "0A", "06" // LISTEN and TIME_WAIT in /proc
 	for _, family := range []string{"tcp", "tcp6"} {
 		table, err := os.ReadFile("/proc/net/" + family)
 		if errors.Is(err, os.ErrNotExist) {
@@ -93,7 +93,7 @@ func (t *target) connections() (n int, err error) {
 				_, port, _ := strings.Cut(s.Addr, ":")
 				var local int
 				if _, hex, ok := strings.Cut(fields[1], ":"); ok {
-					_, _ = fmt.Sscanf(hex, "%x", &local) // the heading has none
+					_, _ = fmt.Sscanf(hex, "%x", &local) // fails on the header line
 				}
 				if fmt.Sprint(local) == port && fields[3] != listens && fields[3] != over {
 					n++
@@ -104,7 +104,7 @@ func (t *target) connections() (n int, err error) {
 	return n, nil
 }
 
-// What never ends by itself on a server, though nobody holds a lock.
+// The functions below list the records that never expire although no lock is held.
 
 func immortalRedis(ctx context.Context, s *servertest.Server) (left []string, err error) {
 	c := redis.NewClient(&redis.Options{Addr: s.Addr})
@@ -115,8 +115,8 @@ func immortalRedis(ctx context.Context, s *servertest.Server) (left []string, er
 		if err != nil {
 			return nil, err
 		}
-		state := strings.HasSuffix(key, "}")                                       // one for each lock, kept for the retention
-		if ttl > 10*time.Minute && !state || ttl == -1 && key != "locker:memory" { // by which a server of a Redlock knows since when it remembers
+		state := strings.HasSuffix(key, "}")                                       // a lock's state, which is kept for the retention period
+		if ttl > 10*time.Minute && !state || ttl == -1 && key != "locker:memory" { // the epoch marker of a Redlock server
 			left = append(left, key)
 		}
 	}
@@ -147,7 +147,8 @@ func immortalPostgres(ctx context.Context, s *servertest.Server) (left []string,
 		return nil, err
 	}
 	defer conn.Close(ctx)
-	// Shared locks end with their sessions: one says that the sequence of tokens needs no jump, others keep tokens.
+	// Shared advisory locks end with their sessions. The backend also uses them to mark the token
+	// sequence as valid and to publish tokens.
 	rows, err := conn.Query(ctx, "SELECT a.application_name FROM pg_locks JOIN pg_stat_activity a USING (pid) WHERE locktype = 'advisory' AND mode <> 'ShareLock'")
 	if err != nil {
 		return nil, err

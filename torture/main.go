@@ -15,8 +15,8 @@
 //
 //	go run ./torture [-url URL | -backend redis,etcd] [-time 20s] [-seed N]
 //
-// By default it starts private servers and tests all backends concurrently. With -url it uses an
-// existing server, and injects faults only into its own workers and their connections.
+// By default it starts private servers and tests all backends but kubernetes concurrently. With -url
+// it uses an existing server, and injects faults only into its own workers and their connections.
 //
 // Each run records a history, with one JSON event per line, next to the server logs. After a
 // violation, torture prints the relevant events, the path of an HTML timeline, and a command that
@@ -71,7 +71,7 @@ func command(ctx context.Context, args []string, out, errs io.Writer) int {
 	flags := flag.NewFlagSet("torture", flag.ContinueOnError)
 	flags.SetOutput(errs)
 	url := flags.String("url", "", "test the existing server at this `URL`, without pausing or restarting it")
-	names := flags.String("backend", "", "comma-separated `list` of backends to test on private servers (default "+backendNames()+")")
+	names := flags.String("backend", "", "comma-separated `list` of backends to test on private servers (default "+backendNames(backends)+"; also kubernetes)")
 	flags.DurationVar(&s.Time, "time", 20*time.Second, "duration of the run")
 	flags.Uint64Var(&s.Seed, "seed", 0, "random seed for the load and the faults (0 picks one); timing still varies between runs")
 	flags.IntVar(&s.Processes, "processes", 5, "number of worker processes")
@@ -159,17 +159,17 @@ func choose(args []string, url, names string, s *settings) (starts []starter, er
 			return &target{url: url, given: true, stop: func() error { return nil }}, nil
 		}}}, nil
 	}
-	for name := range strings.SplitSeq(cmp.Or(names, backendNames()), ",") {
-		i := slices.IndexFunc(backends, func(b starter) bool { return b.name == name })
+	for name := range strings.SplitSeq(cmp.Or(names, backendNames(backends)), ",") {
+		i := slices.IndexFunc(allBackends, func(b starter) bool { return b.name == name })
 		if i < 0 {
-			return nil, fmt.Errorf("unknown backend %q (supported: %s)", name, backendNames())
+			return nil, fmt.Errorf("unknown backend %q (supported: %s)", name, backendNames(allBackends))
 		}
-		starts = append(starts, backends[i])
+		starts = append(starts, allBackends[i])
 	}
 	return starts, nil
 }
 
-// one tortures one target.
+// one starts a target, tests it, saves its logs and stops it.
 func one(ctx context.Context, s settings, b starter) (*run, error) {
 	t, err := b.start(ctx, s.TTL)
 	if err != nil {

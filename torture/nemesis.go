@@ -12,16 +12,16 @@ import (
 	"time"
 )
 
-// nemesis does harm, and undoes it.
+// nemesis injects faults and ends them.
 type nemesis struct {
 	*run
-	harm     []harm // that is still to be undone
+	harm     []harm // the active faults
 	starting sync.WaitGroup
-	starts   []atomic.Bool // by server, while it does
-	failed   chan error    // of those that could not
+	starts   []atomic.Bool // for each server, whether it is starting
+	failed   chan error    // errors from starting servers
 }
 
-// harm is a fault that goes on: of a worker, of its link, or of a server.
+// harm is an active fault of a worker, its network or a server.
 type harm struct {
 	subject string // "process 1", "link 1", "server 1"
 	until   time.Duration
@@ -32,12 +32,12 @@ func newNemesis(r *run) *nemesis {
 	return &nemesis{run: r, starts: make([]atomic.Bool, len(r.target.members)), failed: make(chan error, 100)}
 }
 
-// between is a random time.
+// between returns a random duration.
 func (n *nemesis) between(least, most time.Duration) time.Duration {
 	return least + time.Duration(n.luck.Int64N(int64(most-least)))
 }
 
-// span is how long harm lasts: in half of the cases longer than a lock that is not renewed.
+// span returns the duration of a fault. Half of them are longer than the TTL.
 func (n *nemesis) span() time.Duration {
 	if n.luck.IntN(2) == 0 {
 		return n.between(n.ttl/8, n.ttl)
@@ -54,7 +54,7 @@ func (n *nemesis) down(server int) bool {
 	return n.suffers("server", server+1) || n.starts[server].Load()
 }
 
-// inflict notes harm to a worker, to a link, which tells of it itself, or to a server, just before it is done.
+// inflict records a fault just before it is injected. Workers report their own network faults.
 func (n *nemesis) inflict(fault, kind string, i int, d time.Duration, undo func() error) {
 	n.faults[fault]++
 	switch kind {
@@ -66,7 +66,7 @@ func (n *nemesis) inflict(fault, kind string, i int, d time.Duration, undo func(
 	n.harm = append(n.harm, harm{subject: fmt.Sprint(kind, " ", i), until: now(n.epoch) + d, undo: undo})
 }
 
-// undo undoes the harm that has lasted long enough.
+// undo ends the faults that are due at the given time.
 func (n *nemesis) undo(at time.Duration) error {
 	for {
 		i := slices.IndexFunc(n.harm, func(h harm) bool { return h.until <= at })
@@ -81,7 +81,7 @@ func (n *nemesis) undo(at time.Duration) error {
 	}
 }
 
-// rage does harm for two to four TTLs, but not beyond last.
+// rage injects faults for two to four TTLs, but not beyond last.
 func (n *nemesis) rage(ctx context.Context, last time.Duration) error {
 	for _, p := range n.processes[1:] {
 		p.order(order{Do: doChaos})
@@ -100,7 +100,7 @@ func (n *nemesis) rage(ctx context.Context, last time.Duration) error {
 	return nil
 }
 
-// heal undoes all harm, and returns when everything works again but for processes that are still beginning.
+// heal ends all faults and waits for the servers. Workers may still be starting when it returns.
 func (n *nemesis) heal() error {
 	if err := n.undo(always); err != nil {
 		return err
@@ -119,8 +119,8 @@ func (n *nemesis) heal() error {
 	return nil
 }
 
-// strike does one kind of harm to somebody. Half of the workers are left alone, to take what the others lose; a link may suffer
-// more than one fault.
+// strike injects one random fault. It spares half of the workers, so that they can take over lost
+// locks. A worker's network may have several faults at once.
 func (n *nemesis) strike(ctx context.Context) error {
 	worker, dice, d := n.victim(), n.luck.IntN(20), n.span()
 	well := n.Processes
@@ -148,10 +148,10 @@ func (n *nemesis) strike(ctx context.Context) error {
 	return nil
 }
 
-// strikeLink harms the link of a worker.
+// strikeLink injects a fault into a worker's network.
 func (n *nemesis) strikeLink(worker int, fault string, d time.Duration) {
 	o := order{Do: fault, Up: n.between(0, n.ttl/4), Down: n.between(0, n.ttl/4)}
-	thenCut := fault == "delay" && n.luck.IntN(2) == 0 // a late answer is the last one
+	thenCut := fault == "delay" && n.luck.IntN(2) == 0 // the last reply before the partition is a slow one
 	n.inflict(fault, "link", worker, d, func() error {
 		if thenCut {
 			n.strikeLink(worker, "cut", n.between(n.ttl/2, 2*n.ttl))
@@ -163,7 +163,8 @@ func (n *nemesis) strikeLink(worker int, fault string, d time.Duration) {
 	n.processes[worker].order(o)
 }
 
-// victim is any worker, or mostly one that holds a lock, if there is one.
+// victim usually returns the worker with the oldest lock, or 0 if there is none. Otherwise it
+// returns a random worker.
 func (n *nemesis) victim() int {
 	anybody, holder := 1+n.luck.IntN(n.Processes), n.luck.IntN(4) > 0
 	if !holder {
@@ -180,7 +181,7 @@ func (n *nemesis) victim() int {
 	return oldest.worker
 }
 
-// killFor kills a worker, and gives it another life later.
+// killFor kills a worker and restarts it after d.
 func (n *nemesis) killFor(worker int, d time.Duration) {
 	p := n.processes[worker]
 	n.inflict("kill", "process", worker, d, func() error {
@@ -190,13 +191,13 @@ func (n *nemesis) killFor(worker int, d time.Duration) {
 	n.kill(p)
 }
 
-// strikeServers harms one server, or several at the same time.
+// strikeServers injects a fault into one or more servers.
 func (n *nemesis) strikeServers(ctx context.Context, d time.Duration) error {
 	members := len(n.target.members)
 	count := []int{1, 1, 1, max(1, members/2), members}[n.luck.IntN(5)]
 	fault := []string{"pause", "pause", "crash", "restart"}[n.luck.IntN(4)]
 	chosen := n.luck.Perm(members)
-	if fault == "restart" { // a clean stop takes its time where others are down
+	if fault == "restart" { // a clean shutdown is slow while other members are down
 		if count = 1; slices.ContainsFunc(chosen, n.down) {
 			fault = "crash"
 		}
@@ -212,7 +213,7 @@ func (n *nemesis) strikeServers(ctx context.Context, d time.Duration) error {
 	return nil
 }
 
-// leads tells whether a member leads, or may.
+// leads reports whether a member may be the leader.
 func (n *nemesis) leads(ctx context.Context, i int) bool {
 	if n.target.leads == nil {
 		return false
@@ -225,7 +226,7 @@ func (n *nemesis) leads(ctx context.Context, i int) bool {
 
 func (n *nemesis) strikeServer(ctx context.Context, i int, fault string, d time.Duration) error {
 	s := n.target.members[i]
-	// Members of a cluster come back together: each waits for most of the others.
+	// Members restart concurrently, because each waits for a quorum.
 	back := func(f func(context.Context) error) func() error {
 		return func() error {
 			n.starts[i].Store(true)
@@ -250,7 +251,7 @@ func (n *nemesis) strikeServer(ctx context.Context, i int, fault string, d time.
 		n.inflict(fault, "server", i+1, d/2, back(s.Start))
 		return s.Kill(ctx)
 	default:
-		n.inflict(fault, "server", i+1, d, func() error { return nil }) // it comes back by itself
+		n.inflict(fault, "server", i+1, d, func() error { return nil }) // Restart brings it back
 		return back(s.Restart)()
 	}
 }

@@ -18,7 +18,7 @@ var pictureText string
 
 var pictureTemplate = template.Must(template.New("picture").Parse(pictureText))
 
-// picture is what the template draws: a lane for each worker and one for the servers, and bars in them.
+// picture is the template's data. It has a lane for each worker and one for the servers.
 type picture struct {
 	Title, Text   string
 	Width, Height int
@@ -27,7 +27,7 @@ type picture struct {
 	Events        []event
 }
 
-// bar is a span in a lane: a belief, or a fault.
+// bar is a belief or a fault in a lane.
 type bar struct {
 	X, Y, Width, Height int
 	Class, Tip          string
@@ -38,7 +38,7 @@ type label struct {
 	Text string
 }
 
-// draw writes an HTML page of what happened round a violation. The events are in the order of time.
+// draw writes an HTML timeline of the events around a violation. They must be sorted by time.
 func draw(path string, v *violation, r *run, events, telling []event) error {
 	const width, lane = 1400, 34
 	p := picture{Title: r.target.name + ": " + v.Kind, Text: v.Text, Width: width + 20, Height: (r.Processes + 2) * lane, Events: telling}

@@ -14,22 +14,22 @@ import (
 	"time"
 )
 
-// process is one life of a worker, as the process that started it sees it.
+// process is the parent's handle on one worker process.
 type process struct {
 	worker, life int
 	cmd          *exec.Cmd
-	gone         chan struct{} // closed when it has ended and all that it has said is heard
+	gone         chan struct{} // closed when it has exited and all its events are handled
 
 	writing sync.Mutex
 	orders  *json.Encoder
 
-	// Everything below belongs to run.mu.
-	heard  time.Duration // when it said something last
-	killed time.Duration // just before it was killed; 0: it was not
+	// run.mu guards the fields below.
+	heard  time.Duration // the time of its last event
+	killed time.Duration // just before it was killed; 0 if it was not
 	bye    *event
 }
 
-// start gives a worker a life.
+// start starts a process for a worker. life counts the worker's processes.
 func (r *run) start(worker, life int) error {
 	text, err := json.Marshal(job{
 		URL: r.target.url, Worker: worker, Life: life, Processes: r.Processes, Seed: r.Seed, Epoch: r.epoch, Keys: r.keys, TTL: r.TTL, Broken: r.Broken,
@@ -44,8 +44,8 @@ func (r *run) start(worker, life int) error {
 	p := &process{worker: worker, life: life, gone: make(chan struct{}), cmd: exec.CommandContext(context.Background(), program)}
 	p.cmd.Env = append(os.Environ(), workerJob+"="+string(text))
 	p.cmd.Stderr = r.stderr
-	// In a group of its own it misses the Ctrl-C that ends this program; and when this program is killed, the kernel ends those
-	// that are stopped. The others see the end of their orders.
+	// Its own process group keeps Ctrl-C from the worker. If this program is killed, the kernel
+	// ends the stopped workers, and the others exit when their input closes.
 	p.cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
 	in, err := p.cmd.StdinPipe()
 	if err != nil {
@@ -66,7 +66,7 @@ func (r *run) start(worker, life int) error {
 	return nil
 }
 
-// listen hears what a process says until it is gone.
+// listen handles a process's events until it exits.
 func (r *run) listen(p *process, out io.Reader) {
 	defer close(p.gone)
 	for lines := json.NewDecoder(out); ; {
@@ -105,7 +105,7 @@ func (r *run) listen(p *process, out io.Reader) {
 	}
 }
 
-// order tells a process something. One that is gone does not hear it.
+// order sends a message to a process. It is dropped if the process has exited.
 func (p *process) order(o order) {
 	p.writing.Lock()
 	defer p.writing.Unlock()
@@ -114,13 +114,13 @@ func (p *process) order(o order) {
 
 func (p *process) signal(s os.Signal) error { return p.cmd.Process.Signal(s) }
 
-// kill ends a process at once. What it believed ends no later than now.
+// kill ends a process at once, and with it the process's beliefs.
 func (r *run) kill(p *process) {
 	r.mu.Lock()
 	if p.killed == 0 {
 		p.killed = now(r.epoch)
 	}
 	r.mu.Unlock()
-	_ = p.signal(syscall.SIGKILL) // it may be gone
+	_ = p.signal(syscall.SIGKILL) // it may have exited
 	<-p.gone
 }

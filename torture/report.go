@@ -58,13 +58,13 @@ func (r *run) summary() string {
 	for _, fault := range slices.Sorted(maps.Keys(r.faults)) {
 		faults = append(faults, fmt.Sprint(fault, " ", r.faults[fault]))
 	}
-	return fmt.Sprintf("%d locks, %d lost; faults: %s; %d recoveries, slowest %v (limit %v); "+
+	return fmt.Sprintf("%d locks (%d shared), %d lost; faults: %s; %d recoveries, slowest %v (limit %v); "+
 		"%d fenced writes, %d rejected; %d unfenced overwrites; %d overlaps allowed by EarlyFree; %v",
-		j.locks, j.lost, cmp.Or(strings.Join(faults, ", "), "none"), r.heals, r.slowest.Round(time.Millisecond), r.bound,
+		j.locks, j.reads, j.lost, cmp.Or(strings.Join(faults, ", "), "none"), r.heals, r.slowest.Round(time.Millisecond), r.bound,
 		j.writes, j.refused, j.overwritten, j.excused, now(r.epoch).Round(time.Second/10))
 }
 
-// again is the command that repeats a run.
+// again returns the command that repeats a run.
 func (r *run) again() string {
 	what := "-backend " + r.target.name
 	if r.target.given {

@@ -14,39 +14,39 @@ import (
 	"time"
 )
 
-// settings are what the flags say.
+// settings holds the values of the flags.
 type settings struct {
 	Time, TTL       time.Duration
 	Seed            uint64
 	Processes, Keys int
 	Broken          string
-	Out             string // the folder of histories
+	Out             string // the directory for histories
 }
 
-// run tortures one target.
+// run is the state of a test of one target.
 type run struct {
 	settings
 	target  *target
 	keys    []string
-	idle    int           // connections of the servers without clients
-	goodbye time.Duration // when the workers were told to end
-	epoch   time.Duration // when it began
+	idle    int           // the servers' connections before any client started
+	goodbye time.Duration // when the workers were told to stop
+	epoch   time.Duration // the start of the run
 	ttl     time.Duration // as granted
-	bound   time.Duration // within which everybody has a lock once everything works again
-	slowest time.Duration // that was seen of that
+	bound   time.Duration // the time limit for progress after the faults end
+	slowest time.Duration // the longest that progress took
 	luck    *rand.Rand
 	stderr  *os.File // of the workers
 	faults  map[string]int
 	heals   int
-	end     context.CancelCauseFunc // with a violation; the first counts
+	end     context.CancelCauseFunc // ends the run with the first violation
 
 	mu        sync.Mutex
 	history   *history
 	judge     *judge
-	processes []*process // by worker; there is none of number 0
+	processes []*process // by worker number, which starts at 1
 }
 
-// slack is how late the scheduler of this machine may be, as in the conformance suite.
+// slack returns the scheduling delay to allow for, as in the conformance suite.
 func slack() time.Duration {
 	if os.Getenv("CI") == "true" {
 		return 500 * time.Millisecond
@@ -54,8 +54,8 @@ func slack() time.Duration {
 	return 100 * time.Millisecond
 }
 
-// torture runs the workers and the nemesis against a target for the time that is given. The error is a *violation, or why it
-// could not go on.
+// torture runs the workers and the nemesis against a target for s.Time. The error is a *violation,
+// or says why the run could not continue.
 func torture(ctx context.Context, s settings, t *target) (*run, error) {
 	idle, err := t.connections()
 	if err != nil {
@@ -95,7 +95,7 @@ func torture(ctx context.Context, s settings, t *target) (*run, error) {
 		}
 	}
 	if v, ok := errors.AsType[*violation](context.Cause(working)); ok {
-		err = v // what came of it does not matter
+		err = v // any other error is a consequence
 	}
 	last := event{Kind: kindVerdict, Text: "ok"}
 	if err != nil {
@@ -105,7 +105,7 @@ func torture(ctx context.Context, s settings, t *target) (*run, error) {
 	return r, errors.Join(err, r.history.close())
 }
 
-// live lets the workers live through good times and bad ones, and end.
+// live starts the workers, alternates between faults and recovery, and then checks for leaks.
 func (r *run) live(ctx context.Context) error {
 	for worker := 1; worker <= r.Processes; worker++ {
 		if err := r.start(worker, 1); err != nil {
@@ -128,7 +128,7 @@ func (r *run) live(ctx context.Context) error {
 			}
 			continue
 		}
-		// By then everything has run out that was left by those who were killed.
+		// By then the leases of killed workers have expired.
 		if !pause(ctx, max(r.Time, healed+r.bound)-now(r.epoch)) {
 			return context.Cause(ctx)
 		}
@@ -140,7 +140,7 @@ func (r *run) live(ctx context.Context) error {
 	return r.leftovers(ctx)
 }
 
-// awaitProgress waits until each key was locked and each worker had a lock since everything works again.
+// awaitProgress waits until every key and every worker has had a grant since the faults ended.
 func (r *run) awaitProgress(ctx context.Context) error {
 	for {
 		r.mu.Lock()
@@ -164,7 +164,7 @@ func (r *run) awaitProgress(ctx context.Context) error {
 	}
 }
 
-// sayGoodbye ends all workers in good order.
+// sayGoodbye stops all workers and checks their final reports.
 func (r *run) sayGoodbye(ctx context.Context) error {
 	r.goodbye = now(r.epoch)
 	for _, p := range r.processes[1:] {
@@ -178,7 +178,7 @@ func (r *run) sayGoodbye(ctx context.Context) error {
 		case <-ctx.Done():
 			return context.Cause(ctx)
 		case <-timeout.C:
-			_ = p.signal(syscall.SIGQUIT) // it tells what it is doing; that is a crash
+			_ = p.signal(syscall.SIGQUIT) // dumps its stacks, and is reported as a crash
 			<-p.gone
 			return context.Cause(ctx)
 		}
@@ -203,7 +203,7 @@ func (r *run) leak(format string, args ...any) error {
 	return &violation{Kind: "leak", From: r.goodbye - 2*r.ttl, To: now(r.epoch), Text: fmt.Sprintf(format, args...)}
 }
 
-// tell notes an event that happens now.
+// tell records an event at the current time.
 func (r *run) tell(e event) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -211,7 +211,7 @@ func (r *run) tell(e event) {
 	r.hear(e)
 }
 
-// hear judges an event and notes it; r.mu is held.
+// hear checks and records an event. The caller holds r.mu.
 func (r *run) hear(e event) order {
 	answer, v := r.judge.hear(e)
 	e.Refused = answer.Refused

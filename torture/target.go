@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"time"
 
@@ -16,31 +17,33 @@ import (
 	_ "github.com/locker/locker/etcdbackend"
 	_ "github.com/locker/locker/filebackend"
 	"github.com/locker/locker/internal/servertest"
+	_ "github.com/locker/locker/kubebackend"
 	_ "github.com/locker/locker/pgbackend"
 	_ "github.com/locker/locker/redisbackend"
 	_ "github.com/locker/locker/sqlbackend/mysql"
 	_ "github.com/locker/locker/sqlbackend/postgres"
 )
 
-// target is what is tortured: servers that this program has started, or those of a URL, which it leaves alone.
+// target is the system under test: servers that this program has started, or existing servers at a
+// URL, which get no faults.
 type target struct {
 	name, url string
-	given     bool // by its URL
+	given     bool // the servers were named by -url
 	members   []*servertest.Server
-	leads     func(ctx context.Context, member int) (bool, error) // nil where none does
-	keeps     bool                                                // the server loses nothing when it is killed
-	warmUp    time.Duration                                       // until new servers grant anything
+	leads     func(ctx context.Context, member int) (bool, error) // nil if there is no leader
+	keeps     bool                                                // the server keeps its data when it is killed
+	warmUp    time.Duration                                       // how long new servers refuse to grant locks
 	immortal  func(context.Context, *servertest.Server) ([]string, error)
 	stop      func() error
 }
 
-// starter starts servers.
+// starter starts the servers of one backend.
 type starter struct {
 	name  string
 	start func(ctx context.Context, ttl time.Duration) (*target, error)
 }
 
-// backends are those that this program can start.
+// backends lists the backends that are tested by default.
 var backends = []starter{
 	{"redis", func(ctx context.Context, _ time.Duration) (*target, error) {
 		t, err := single(servertest.StartRedis(ctx, servertest.RedisOptions{Private: true}))
@@ -59,7 +62,7 @@ var backends = []starter{
 	}},
 	{"postgres", func(ctx context.Context, _ time.Duration) (*target, error) {
 		t, err := single(servertest.StartPostgres(ctx, servertest.PostgresOptions{Private: true, Args: []string{
-			"-c", "log_lock_waits=on", "-c", "deadlock_timeout=100ms", // after which waits are logged
+			"-c", "log_lock_waits=on", "-c", "deadlock_timeout=100ms", // longer waits are logged
 			"-c", "log_connections=on", "-c", "log_disconnections=on", "-c", "log_min_duration_statement=500ms",
 		}}))
 		if err == nil {
@@ -84,9 +87,13 @@ var backends = []starter{
 	{"file", startFile},
 }
 
-func backendNames() string {
+// allBackends adds the backends that run only if they are named, because their servers are slow to
+// build.
+var allBackends = append(slices.Clip(backends), starter{"kubernetes", startKubernetes})
+
+func backendNames(list []starter) string {
 	var names []string
-	for _, b := range backends {
+	for _, b := range list {
 		names = append(names, b.name)
 	}
 	return strings.Join(names, ",")
@@ -104,13 +111,22 @@ func startRedlock(ctx context.Context, ttl time.Duration) (*target, error) {
 	if err != nil {
 		return nil, err
 	}
-	// The servers keep what they have answered through every crash that this program can cause.
+	// Acknowledged writes survive every crash that this program can cause.
 	quarantine := max(time.Second, 2*ttl)
 	url := fmt.Sprintf("%s?durable=true&quarantine=%v", g.URL, quarantine)
 	return &target{url: url, members: g.Members, warmUp: quarantine, immortal: immortalRedis, stop: g.Stop}, nil
 }
 
-// startFile makes a folder in memory, where the system has that: on a disk every step waits for the journal.
+func startKubernetes(ctx context.Context, _ time.Duration) (*target, error) {
+	k, err := servertest.StartKubernetes(ctx)
+	if err != nil {
+		return nil, err
+	}
+	return &target{url: k.URL, members: []*servertest.Server{k.Server}, keeps: true, stop: k.Stop}, nil
+}
+
+// startFile creates a lock directory, in memory if possible. On a disk, every operation waits for
+// the journal.
 func startFile(context.Context, time.Duration) (*target, error) {
 	folder, err := os.MkdirTemp("/dev/shm", "locker-torture-")
 	if err != nil {
@@ -133,7 +149,7 @@ func open(ctx context.Context, url string, net *conformance.Network) (locker.Loc
 	return l, err
 }
 
-// wait waits until the locks can be used, and tells what is promised of them.
+// wait waits until a lock can be acquired, and returns the backend's capabilities.
 func (t *target) wait(ctx context.Context, key string) (caps locker.Capabilities, err error) {
 	net := conformance.NewNetwork()
 	l, err := open(ctx, t.url, net)
@@ -148,7 +164,7 @@ func (t *target) wait(ctx context.Context, key string) (caps locker.Capabilities
 	}
 }
 
-// keepLogs puts the logs of servers that this program has started beside the histories.
+// keepLogs copies the logs of the private servers to the directory of the histories.
 func (t *target) keepLogs(folder string) error {
 	var errs []error
 	for i, s := range t.members {
@@ -161,7 +177,7 @@ func (t *target) keepLogs(folder string) error {
 	return errors.Join(errs...)
 }
 
-// tryLock acquires a key and gives it back.
+// tryLock acquires a key and releases it.
 func tryLock(ctx context.Context, l locker.Locker, key string) error {
 	client, err := locker.New(l, locker.WithHolder("torture, looking"), locker.WithTTL(800*time.Millisecond)) // less than any quarantine
 	if err != nil {
@@ -177,7 +193,7 @@ func tryLock(ctx context.Context, l locker.Locker, key string) error {
 	return lock.Release(ctx)
 }
 
-// pause lets time pass, and is false if ctx ends meanwhile.
+// pause sleeps for d. It returns false if ctx is done first.
 func pause(ctx context.Context, d time.Duration) bool {
 	timer := time.NewTimer(d)
 	defer timer.Stop()

@@ -19,7 +19,7 @@ import (
 	"github.com/locker/locker/internal/servertest"
 )
 
-// asProgram makes this test program the program itself.
+// asProgram is the environment variable that makes the test binary run main.
 const asProgram = "LOCKER_TORTURE_PROGRAM"
 
 func TestMain(m *testing.M) {
@@ -33,7 +33,7 @@ func TestMain(m *testing.M) {
 	os.Exit(m.Run())
 }
 
-// TestBroken: what a run finds wrong with lockers that are broken on purpose.
+// A run detects each planted bug and reports it.
 func TestBroken(t *testing.T) {
 	servertest.Long(t)
 	t.Parallel()
@@ -45,12 +45,13 @@ func TestBroken(t *testing.T) {
 		"leaky":   {"leak"},
 		"choosy":  {"progress"},
 		"tired":   {"renewal"},
+		"weak":    {"overlap", "token", "guard"},
 	}
 	for name := range broken {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			s := settings{Time: time.Minute, TTL: 300 * time.Millisecond, Seed: 1, Processes: 4, Keys: 2, Broken: name, Out: t.TempDir()}
-			if slices.Contains([]string{"leaky", "choosy", "tired"}, name) { // which shows at the end
+			if slices.Contains([]string{"leaky", "choosy", "tired"}, name) { // these are detected at the end of the run
 				s.Time = 10 * time.Second
 			}
 			r, err := one(t.Context(), s, starter{"file", startFile})
@@ -78,7 +79,7 @@ func TestBroken(t *testing.T) {
 	}
 }
 
-// TestRedis: the real thing bears it. It runs alone, because it is about time.
+// A real backend passes. The test is not parallel, because it depends on timing.
 func TestRedis(t *testing.T) {
 	servertest.Long(t)
 	s := settings{Time: 8 * time.Second, TTL: 500 * time.Millisecond, Seed: 1, Processes: 4, Keys: 2, Out: t.TempDir()}
@@ -97,7 +98,7 @@ func TestRedis(t *testing.T) {
 	t.Log(r.summary())
 }
 
-// TestCommand: what is wrong with a command line or a server is said in clear words, and the exit code tells the sorts apart.
+// Usage and server errors have clear messages and distinct exit codes.
 func TestCommand(t *testing.T) {
 	servertest.Long(t)
 	t.Parallel()
@@ -109,7 +110,7 @@ func TestCommand(t *testing.T) {
 		{[]string{"-speed", "9"}, exitUsage, "flag provided but not defined: -speed"},
 		{[]string{"redis"}, exitUsage, `unexpected argument "redis"`},
 		{[]string{"-backend", "oracle"}, exitUsage, `unknown backend "oracle" (supported: redis,redlock,etcd,postgres,postgres-table,mariadb,file`},
-		{[]string{"-backend", "file", "-broken", "all"}, exitUsage, "supported: choosy, double, kept, leaky, overdue, tired, token"},
+		{[]string{"-backend", "file", "-broken", "all"}, exitUsage, "supported: choosy, double, kept, leaky, overdue, tired, token, weak"},
 		{[]string{"-url", "mem://x"}, exitUsage, "within one process"},
 		{[]string{"-url", "file:", "-backend", "file"}, exitUsage, "not both"},
 		{[]string{"-ttl", "1ms"}, exitUsage, "between 100ms and 1m"},
@@ -128,7 +129,7 @@ func TestCommand(t *testing.T) {
 	}
 }
 
-// TestEnds: a run that is interrupted or killed leaves no process, also none that was stopped.
+// An interrupted or killed run leaves no process behind, not even a stopped one.
 func TestEnds(t *testing.T) {
 	servertest.Long(t)
 	t.Parallel()
@@ -171,7 +172,7 @@ func await(t *testing.T, what string, seen func() bool) {
 	}
 }
 
-// stateOf is the state of a process, or "" if it is gone.
+// stateOf returns the state of a process, or "" if it has exited.
 func stateOf(pid string) string {
 	state, _ := statOf(pid)
 	return state

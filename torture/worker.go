@@ -20,22 +20,24 @@ import (
 	"github.com/locker/locker/internal/clock"
 )
 
-// workerJob makes this program a worker: its value is a job.
+// workerJob is the environment variable that makes this program a worker. Its value is a job in
+// JSON.
 const workerJob = "LOCKER_TORTURE_JOB"
 
-// job is what a worker does.
+// job is a worker's configuration.
 type job struct {
 	URL          string
 	Worker, Life int
-	Processes    int // how many workers there are
+	Processes    int // the number of workers
 	Seed         uint64
-	Epoch        time.Duration // the beginning of the run
+	Epoch        time.Duration // the start of the run
 	Keys         []string
 	TTL          time.Duration
 	Broken       string // the name of a deliberately broken locker, or ""
 }
 
-// order is a line that a worker gets: a fault of its link by its name, a change of pace, or the answer to a look or a write.
+// order is a message to a worker: the name of a network fault, a change of phase, or the reply to a
+// read or write of the registers.
 type order struct {
 	Do       string
 	Up, Down time.Duration `json:",omitempty"` // of a delay
@@ -44,23 +46,23 @@ type order struct {
 	Refused  bool          `json:",omitempty"`
 }
 
-// The orders that are no faults.
+// The orders other than faults.
 const (
 	doAnswer = "answer"
-	doHeal   = "heal" // the link
-	doCalm   = "calm" // and no long holds
+	doHeal   = "heal" // ends the network faults
+	doCalm   = "calm" // also ends long holds
 	doChaos  = "chaos"
 	doStop   = "stop"
 )
 
-// hands is how many locks a worker uses at the same time.
+// hands is how many locks a worker uses concurrently.
 const hands = 2
 
 // worker is a process that uses locks.
 type worker struct {
 	job
 	net    *conformance.Network
-	faults []string // of the link
+	faults []string // the active network faults
 	client *locker.Client
 	locks  atomic.Int64
 
@@ -68,16 +70,17 @@ type worker struct {
 	out     *json.Encoder
 	asks    int
 	answers map[int]chan order
-	calm    context.Context // ends when it becomes calm
+	calm    context.Context // canceled while there are no faults
 	calmed  context.CancelFunc
-	woke    time.Duration // when watch did last
-	stalls  []stall       // the latest
+	woke    time.Duration // when watch last woke up
+	stalls  []stall       // the most recent ones
 }
 
-// stall is a time in which this process was not served. It ends at to.
+// stall is an interval of length by, ending at to, in which this process was not scheduled.
 type stall struct{ to, by time.Duration }
 
-// work is the life of a worker. It ends when it is told to, and at once when who started it is gone.
+// work is the main function of a worker. It returns when it is told to stop, and exits at once if
+// the parent process is gone.
 func work(text string, in io.Reader, out io.Writer) error {
 	w := &worker{net: conformance.NewNetwork(), out: json.NewEncoder(out), answers: make(map[int]chan order)}
 	w.calm, w.calmed = context.WithCancel(context.Background())
@@ -131,7 +134,8 @@ func work(text string, in io.Reader, out io.Writer) error {
 	return nil
 }
 
-// takeEach has each of the locks once more: a program may have lost its way to one of them, and live on the others.
+// takeEach acquires every key once more, to find a client that is stuck on one key while it makes
+// progress on others.
 func (w *worker) takeEach() (bye event) {
 	for _, key := range w.Keys {
 		lock, err := w.client.Acquire(context.Background(), key, locker.WithWait(5*time.Second+5*w.TTL))
@@ -145,8 +149,8 @@ func (w *worker) takeEach() (bye event) {
 	return w.keepOne()
 }
 
-// keepOne holds a lock of this worker's own for longer than its TTL: after all that has happened it must still be renewed. Somebody else's load
-// may cost it once.
+// keepOne holds a private key for longer than its TTL, to check that renewal still works after the
+// faults. It tries three times, because a busy machine can lose a lock.
 func (w *worker) keepOne() (bye event) {
 	key := fmt.Sprint(w.Keys[0], "/of worker ", w.Worker)
 	for range 3 {
@@ -156,7 +160,7 @@ func (w *worker) keepOne() (bye event) {
 		}
 		pause(lock.Context(), time.Until(lock.Deadline())+w.TTL/2)
 		err = lock.Err()
-		_ = lock.Release(context.Background()) // which says the same, if it is lost
+		_ = lock.Release(context.Background()) // repeats the loss, if there was one
 		if err == nil {
 			return event{}
 		}
@@ -165,12 +169,12 @@ func (w *worker) keepOne() (bye event) {
 	return bye
 }
 
-// obey does what it is told to.
+// obey executes the parent's orders.
 func (w *worker) obey(in io.Reader, stop func()) {
 	for orders := json.NewDecoder(in); ; {
 		var o order
 		if err := orders.Decode(&o); err != nil {
-			os.Exit(1) // nobody is left to tell
+			os.Exit(1) // the parent is gone
 		}
 		switch o.Do {
 		case doAnswer:
@@ -198,7 +202,7 @@ func (w *worker) obey(in io.Reader, stop func()) {
 	}
 }
 
-// pace lets holds be long or not. A long one ends when it becomes calm.
+// pace switches between the phase with faults and long holds, and the calm phase, which ends them.
 func (w *worker) pace(do string) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -209,13 +213,14 @@ func (w *worker) pace(do string) {
 	}
 }
 
-// until is a lock's deadline by the shared clock. A process that is stopped between the two clocks finds it nearer.
+// until returns a lock's deadline on the shared clock. A pause between reading the two clocks can
+// only make it earlier.
 func (w *worker) until(lock *locker.Lock) time.Duration {
 	deadline, now := lock.Deadline(), clock.System().Now()
 	return now.Boot - w.Epoch + deadline.Sub(now.Mono)
 }
 
-// say tells an event, which happens now if it has no time of its own.
+// say sends an event to the parent. If the event has no time, it gets the current one.
 func (w *worker) say(kind string, e event) {
 	if e.Kind, e.Worker, e.Life = kind, w.Worker, w.Life; e.At == 0 {
 		e.At = now(w.Epoch)
@@ -223,11 +228,11 @@ func (w *worker) say(kind string, e event) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	if w.out.Encode(e) != nil {
-		os.Exit(1) // nobody is left to tell
+		os.Exit(1) // the parent is gone
 	}
 }
 
-// ask tells something that is answered.
+// ask sends an event and waits for the reply.
 func (w *worker) ask(kind string, e event) order {
 	answer := make(chan order, 1)
 	w.mu.Lock()
@@ -239,7 +244,7 @@ func (w *worker) ask(kind string, e event) order {
 	return <-answer
 }
 
-// watch notes when this process is not served, which is nobody's fault.
+// watch records when this process is not scheduled, so that the judge can allow for it.
 func (w *worker) watch() {
 	for {
 		began := now(w.Epoch)
@@ -258,7 +263,7 @@ func (w *worker) watch() {
 
 const step = 10 * time.Millisecond
 
-// slow is for how long this process was not served since a moment.
+// slow returns how long this process has been stalled since the given time.
 func (w *worker) slow(since time.Duration) time.Duration {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -271,7 +276,7 @@ func (w *worker) slow(since time.Duration) time.Duration {
 	return by
 }
 
-// told says that the work has heard of a loss.
+// told reports that the worker has learned of a loss.
 func (w *worker) told(lock *locker.Lock, e event) {
 	e.At = now(w.Epoch)
 	e.Until = w.until(lock)
@@ -279,25 +284,29 @@ func (w *worker) told(lock *locker.Lock, e event) {
 	w.say(kindTold, e)
 }
 
-// use acquires a lock, uses it and gives it back, and says what it believes. While it is calm each of the locks gets its turn, else
-// chance chooses one.
+// use acquires, holds and releases one lock, and reports each step. In the calm phase it takes key
+// as a writer. During faults it picks the key and the mode at random.
 func (w *worker) use(ctx context.Context, luck *rand.Rand, key string) {
 	random := func(d time.Duration) time.Duration { return time.Duration(luck.Int64N(int64(d))) }
 	think, wait, length := random(10*time.Millisecond), w.TTL/4+random(2*w.TTL), w.TTL+random(2*w.TTL)
 	if luck.IntN(5) > 0 {
 		length = random(5 * time.Millisecond)
 	}
-	careless := luck.IntN(8) == 0  // writes without asking whether it still may
-	forgetful := luck.IntN(2) == 0 // asks for nothing meanwhile: to ask for the deadline finds a loss of which nobody tells
-	if chosen := luck.IntN(len(w.Keys)); !w.isCalm() {
-		key = w.Keys[chosen]
-	}
+	careless := luck.IntN(8) == 0  // writes even if the lock is lost
+	forgetful := luck.IntN(2) == 0 // does not poll the deadline, which would hide a missing cancellation
 	e := event{Key: key, Lock: int(w.locks.Add(1))}
+	if chosen, reads := luck.IntN(len(w.Keys)), luck.IntN(2) == 0; !w.isCalm() {
+		e.Key, e.Shared = w.Keys[chosen], reads && w.client.Locker().Capabilities().Shared
+	}
+	opts := []locker.Option{locker.WithWait(wait)}
+	if e.Shared {
+		opts = append(opts, locker.WithShared())
+	}
 	if !pause(ctx, think) {
 		return
 	}
 	asked := now(w.Epoch)
-	lock, err := w.client.Acquire(ctx, e.Key, locker.WithWait(wait))
+	lock, err := w.client.Acquire(ctx, e.Key, opts...)
 	granted := now(w.Epoch)
 	if err != nil {
 		if e.Text = err.Error(); ctx.Err() == nil {
@@ -310,7 +319,9 @@ func (w *worker) use(ctx context.Context, luck *rand.Rand, key string) {
 	begin.At, begin.Call, begin.Until = granted, asked, w.until(lock)
 	w.say(kindAcquired, begin)
 	write := e
-	write.Seen = w.ask(kindLook, e).Seen
+	if !e.Shared { // a reader's token must not reach the guard
+		write.Seen = w.ask(kindLook, e).Seen
+	}
 	told := w.hold(ctx, lock, length, forgetful, e)
 
 	end := e
@@ -319,7 +330,7 @@ func (w *worker) use(ctx context.Context, luck *rand.Rand, key string) {
 	if lost != nil && !told {
 		w.told(lock, e)
 	}
-	if lost == nil || careless {
+	if !e.Shared && (lost == nil || careless) {
 		w.ask(kindWrite, write)
 		if lost == nil {
 			end.At, lost = now(w.Epoch), lock.Err()
@@ -328,7 +339,7 @@ func (w *worker) use(ctx context.Context, luck *rand.Rand, key string) {
 	}
 	end.Until = w.until(lock)
 	if lost != nil {
-		end.At = min(end.At, end.Until) // it may have asked later
+		end.At = min(end.At, end.Until) // the loss may have been noticed late
 		end.Text = lost.Error()
 	}
 	w.say(kindBelieved, end)
@@ -345,8 +356,8 @@ func (w *worker) isCalm() bool {
 	return w.calm.Err() != nil
 }
 
-// hold lets the work take its time, or less if it is calm, and tells whether it heard of a loss; and meanwhile, unless it is forgetful,
-// until when it believes: it may be killed.
+// hold waits for length, or until the calm phase begins, and reports whether the lock was lost.
+// Unless forgetful is set, it reports the deadline regularly, because the process may be killed.
 func (w *worker) hold(ctx context.Context, lock *locker.Lock, length time.Duration, forgetful bool, e event) (told bool) {
 	w.mu.Lock()
 	calm := w.calm

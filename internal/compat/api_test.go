@@ -34,9 +34,12 @@ func watchSources(t *testing.T) {
 func TestAPIIsCompatible(t *testing.T) {
 	servertest.Long(t)
 	watchSources(t)
-	release := checkoutRelease(t)
-	if out, err := goCommand(t, buildAPICheck(t), release, repoRoot).CombinedOutput(); err != nil {
-		t.Errorf("API compared with %.7s: %v\n%s", releaseCommit, err, out)
+	apicheck := buildAPICheck(t)
+	for _, r := range releases {
+		cmd := goCommand(t, apicheck, r.source(t), repoRoot)
+		if out, err := cmd.CombinedOutput(); err != nil {
+			t.Errorf("API compared with %s: %v\n%s", r, err, out)
+		}
 	}
 }
 

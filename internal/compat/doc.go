@@ -1,9 +1,12 @@
-// Package compat tests the working tree against the released version, which it builds from git
-// history. The public API must stay compatible, and processes of both versions must be able to
-// share locks and guard values.
+// Package compat tests the working tree against every release, which it builds from git history.
+// The public API must stay compatible, processes of both versions must be able to share locks and
+// guard values, and the command must treat its input as each release did.
+//
+// The sources of the releases stay in locker-compat under [os.UserCacheDir], to keep builds quick.
 //
 // The tests need LOCKER_TEST_LONG=1. They are skipped if the history is missing, unless
-// LOCKER_TEST_REQUIRE names "history". To test one backend:
+// LOCKER_TEST_REQUIRE names "history". To test one backend, or the command with other input:
 //
 //	go test ./internal/compat -run 'TestMixedVersions/^etcd$'
+//	go test ./internal/compat -run TestCommand -seed 7
 package compat

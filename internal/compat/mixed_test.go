@@ -2,6 +2,8 @@ package compat
 
 import (
 	"runtime"
+	"strings"
+	"sync"
 	"testing"
 
 	"github.com/locker/locker/internal/servertest"
@@ -17,34 +19,44 @@ type store struct {
 
 var backends = []struct {
 	name  string
+	since int // the first format that has the backend
 	start func(*testing.T) store
 }{
-	{"redis", func(t *testing.T) store {
+	{"redis", 1, func(t *testing.T) store {
 		s := servertest.Redis(t, servertest.RedisOptions{Private: true})
 		return store{url: s.URL, guardURL: "redis://" + s.Addr}
 	}},
-	{"redis-cluster", func(t *testing.T) store {
+	{"redis-cluster", 1, func(t *testing.T) store {
 		c := servertest.Cluster(t, servertest.ClusterOptions{})
 		return store{url: c.URL, guardURL: c.URL}
 	}},
-	{"redlock", func(t *testing.T) store {
+	{"redlock", 1, func(t *testing.T) store {
 		g := servertest.RedisServers(t, 3)
 		redistest.Remember(t, g, redisbackend.DefaultPrefix)
 		return store{url: g.URL + "?quarantine=3m", guardURL: "redis://" + g.Members[0].Addr}
 	}},
-	{"etcd", func(t *testing.T) store {
+	{"etcd", 1, func(t *testing.T) store {
 		s := servertest.Etcd(t, servertest.EtcdOptions{Private: true})
 		return store{url: s.URL, guardURL: "etcd://" + s.Addr}
 	}},
-	{"postgres", func(t *testing.T) store {
+	{"postgres", 1, func(t *testing.T) store {
 		s := servertest.Postgres(t, servertest.PostgresOptions{Private: true})
 		return store{url: s.URL, guardURL: s.URL, noList: true}
 	}},
-	{"postgres-no-sequence", func(t *testing.T) store {
+	{"postgres-no-sequence", 1, func(t *testing.T) store {
 		s := servertest.Postgres(t, servertest.PostgresOptions{Private: true})
 		return store{url: s.URL + "&ddl=false", guardURL: s.URL, noList: true}
 	}},
-	{"file", func(t *testing.T) store {
+	{"postgres-table", 2, func(t *testing.T) store {
+		s := servertest.Postgres(t, servertest.PostgresOptions{Private: true})
+		url := strings.Replace(s.URL, "://", "+table://", 1)
+		return store{url: url + "&poll=10ms", guardURL: url}
+	}},
+	{"mysql", 2, func(t *testing.T) store {
+		s := servertest.MariaDB(t, servertest.MariaDBOptions{})
+		return store{url: s.URL + "&poll=10ms", guardURL: "mysql://root@tcp(" + s.Addr + ")/test"}
+	}},
+	{"file", 1, func(t *testing.T) store {
 		if runtime.GOOS != "linux" {
 			t.Skip("the released file backend supports only Linux")
 		}
@@ -52,22 +64,43 @@ var backends = []struct {
 	}},
 }
 
-// TestMixedVersions runs each scenario with a process of each version, in both assignments of the
-// roles. Each assignment gets an empty store, so each version meets a store that the other set up.
+// TestMixedVersions runs each scenario with a process of a release and one of the working tree, in
+// both assignments of the roles. Each assignment gets an empty store, so each version meets a store
+// that the other set up.
 func TestMixedVersions(t *testing.T) {
 	servertest.Long(t)
-	released, current := buildVersions(t)
+	current := currentPeer(t)
+	var released []version
+	for _, r := range releases {
+		released = append(released, r.buildPeer(t))
+	}
 	for _, backend := range backends {
 		t.Run(backend.name, func(t *testing.T) {
 			t.Parallel()
-			t.Run("old-first", func(t *testing.T) { runScenarios(t, backend.start(t), released, current) })
-			t.Run("new-first", func(t *testing.T) { runScenarios(t, backend.start(t), current, released) })
+			var wg sync.WaitGroup // they mostly wait, so they run at once whatever -parallel says
+			run := func(first, second version) {
+				t.Run(first.name+"-then-"+second.name, func(t *testing.T) { runScenarios(t, backend.start(t), first, second) })
+			}
+			for _, old := range released {
+				if old.format >= backend.since {
+					wg.Go(func() { run(old, current) })
+					wg.Go(func() { run(current, old) })
+				}
+			}
+			wg.Wait()
 		})
 	}
 }
 
 func runScenarios(t *testing.T, s store, first, second version) {
 	t.Run("restart", func(t *testing.T) { testRestart(t, s, first, second) })
+	current, old := first, second
+	if second.name == currentName {
+		current, old = second, first
+	}
+	var wg sync.WaitGroup // this scenario mostly waits for leases to expire
+	defer wg.Wait()
+	wg.Go(func() { t.Run("readers", func(t *testing.T) { testReaders(t, s, current, old) }) })
 	for _, scenario := range []struct {
 		name string
 		run  func(t *testing.T, a, b *process)
@@ -82,4 +115,9 @@ func runScenarios(t *testing.T, s store, first, second version) {
 		t.Run(scenario.name, func(t *testing.T) { scenario.run(t, first.start(t, s), second.start(t, s)) })
 	}
 	t.Run("queue", func(t *testing.T) { testQueue(t, s, first, second) })
+	t.Run("slot-keys", func(t *testing.T) { testSlotKeys(t, current.start(t, s), old.start(t, s)) })
+	if min(first.format, second.format) >= 2 {
+		t.Run("permits", func(t *testing.T) { testPermits(t, first.start(t, s), second.start(t, s)) })
+		t.Run("permit-contention", func(t *testing.T) { testPermitContention(t, first.start(t, s), second.start(t, s)) })
+	}
 }

@@ -1,6 +1,7 @@
 package compat
 
 import (
+	"encoding/json"
 	"errors"
 	"fmt"
 	"net/rpc"
@@ -18,6 +19,8 @@ const (
 	// peerEnv makes the test binary run as a peer of the current version.
 	peerEnv = "LOCKER_COMPAT_PEER"
 
+	currentName = "current"
+
 	// A call times out before a lock with longTTL expires or is renewed, so that neither can hide
 	// a release or revocation that the other version missed.
 	callTimeout = 30 * time.Second
@@ -34,15 +37,34 @@ func TestMain(m *testing.M) {
 }
 
 // A version is a build of package peer.
-type version struct{ name, program string }
+type version struct {
+	name, program string
+	format        int
+}
 
-func buildVersions(t *testing.T) (released, current version) {
+func currentPeer(t *testing.T) version {
 	t.Helper()
-	dir := checkoutRelease(t)
-	must(t, os.CopyFS(filepath.Join(dir, "internal/compat/peer"), os.DirFS("peer")))
 	self, err := os.Executable()
 	must(t, err)
-	return version{"old", build(t, dir, "./internal/compat/peer/cmd")}, version{"new", self}
+	return version{currentName, self, releases[len(releases)-1].format}
+}
+
+// buildPeer compiles today's package peer against the release.
+func (r *release) buildPeer(t *testing.T) version {
+	t.Helper()
+	dir := r.source(t)
+	replace := make(map[string]string)
+	must(t, filepath.WalkDir("peer", func(path string, entry os.DirEntry, err error) error {
+		if err == nil && !entry.IsDir() {
+			replace[filepath.Join(dir, "internal/compat", path)], err = filepath.Abs(path)
+		}
+		return err
+	}))
+	overlay := filepath.Join(t.TempDir(), "overlay.json")
+	text, err := json.Marshal(struct{ Replace map[string]string }{replace})
+	must(t, errors.Join(err, os.WriteFile(overlay, text, 0o600)))
+	program := build(t, dir, "./internal/compat/peer/cmd", "-tags", r.tags, "-overlay", overlay)
+	return version{r.String(), program, r.format}
 }
 
 // A process is a running peer. Only call may be used outside the test's goroutine.
@@ -115,28 +137,53 @@ func (p *process) acquire(key string, ttl time.Duration) peer.Request {
 	return peer.Request{Key: key, Token: p.do("Acquire", peer.Request{Key: key, TTL: ttl}).Token}
 }
 
-// enqueue starts to acquire key and returns when observer sees that many waiters at the server.
-// The returned function waits for the lock.
+// enqueue starts to acquire key and returns when observer sees that many waiters at the server,
+// if the backend counts them. The returned function waits for the lock.
 func (p *process) enqueue(key string, observer *process, waiters int) func() peer.Request {
 	p.t.Helper()
-	lock := peer.Request{Key: key}
-	done := make(chan error, 1)
+	return p.enqueueRequest(peer.Request{Key: key, TTL: longTTL}, observer, waiters).granted
+}
+
+// A waiter is an Acquire in progress.
+type waiter struct {
+	p    *process
+	done chan error
+	lock peer.Request // set before done receives nil
+}
+
+// enqueueRequest is enqueue for any request. If waiters is 0, it returns at once.
+func (p *process) enqueueRequest(req peer.Request, observer *process, waiters int) *waiter {
+	p.t.Helper()
+	w := &waiter{p: p, done: make(chan error, 1)}
 	go func() {
-		reply, err := p.call("Acquire", peer.Request{Key: key, TTL: longTTL})
-		lock.Token = reply.Token
-		done <- err
+		reply, err := p.call("Acquire", req)
+		w.lock = peer.Request{Key: reply.Key, Token: reply.Token}
+		w.done <- err
 	}()
-	for observer.do("Inspect", peer.Request{Key: key}).Holding.Waiters < waiters {
-		select {
-		case err := <-done:
-			p.t.Fatalf("%s version: Acquire of a held key returned error %v before the %s version saw it wait",
-				p.name, err, observer.name)
-		case <-time.After(10 * time.Millisecond):
-		}
+	for seen := 0; 0 <= seen && seen < waiters; seen = observer.do("Inspect", req).Holding.Waiters {
+		w.waitsFor(10 * time.Millisecond)
 	}
-	return func() peer.Request {
-		p.t.Helper()
-		must(p.t, <-done)
-		return lock
+	return w
+}
+
+// granted waits for the lock.
+func (w *waiter) granted() peer.Request {
+	w.p.t.Helper()
+	must(w.p.t, <-w.done)
+	return w.lock
+}
+
+// wantWaiting gives the waiter time to take a held key by mistake.
+func (w *waiter) wantWaiting() {
+	w.p.t.Helper()
+	w.waitsFor(100 * time.Millisecond)
+}
+
+func (w *waiter) waitsFor(d time.Duration) {
+	w.p.t.Helper()
+	select {
+	case err := <-w.done:
+		w.p.t.Fatalf("%s version: Acquire of a held key returned %+v and error %v, want it to wait", w.p.name, w.lock, err)
+	case <-time.After(d):
 	}
 }

@@ -2,44 +2,73 @@ package compat
 
 import (
 	"archive/zip"
+	"crypto/rand"
+	"errors"
 	"fmt"
+	"io/fs"
 	"os"
 	"os/exec"
 	"path/filepath"
+	"slices"
 	"testing"
 
 	"github.com/locker/locker/internal/servertest"
 )
 
-const (
-	// releaseCommit defines the released API and format 1 of the stored data.
-	releaseCommit = "2eec176188aaae0409340ab54ec6054b3d5d7eb7"
-	repoRoot      = "../.."
+const repoRoot = "../.."
+
+// A release is a commit whose API, command and stored data must keep working.
+type release struct {
+	commit string
+	format int    // of the stored data
+	tags   string // build tags for its command and its peer
+}
+
+var (
+	release1 = &release{commit: "2eec176188aaae0409340ab54ec6054b3d5d7eb7", format: 1, tags: "etcd,format1,noshared"}
+	release2 = &release{commit: "ccbf24b84ae84ecae7135206dc63c6c8edb16780", format: 2, tags: "noshared"}
+	releases = []*release{release1, release2}
 )
 
-// checkoutRelease extracts the released source into a temporary directory.
-func checkoutRelease(t *testing.T) string {
+func (r *release) String() string { return r.commit[:7] }
+
+// source returns a directory with the release's source. It is kept in the user's cache directory,
+// because Go's build cache goes by the path.
+func (r *release) source(t *testing.T) string {
 	t.Helper()
+	cache, err := os.UserCacheDir()
+	if err != nil {
+		cache = t.TempDir()
+	}
+	dir := filepath.Join(cache, "locker-compat", r.commit)
+	if _, err := os.Stat(dir); err == nil {
+		return dir
+	}
 	file := filepath.Join(t.TempDir(), "release.zip")
-	git := exec.CommandContext(t.Context(), "git", "-C", repoRoot, "archive", "-o", file, releaseCommit)
+	git := exec.CommandContext(t.Context(), "git", "-C", repoRoot, "archive", "-o", file, r.commit)
 	if out, err := git.CombinedOutput(); err != nil {
 		servertest.Skip(t, "history", fmt.Sprintf(
-			"cannot read commit %.7s (in a shallow clone, run git fetch --unshallow): %v: %s",
-			releaseCommit, err, out))
+			"cannot read commit %s (in a shallow clone, run git fetch --unshallow): %v: %s", r, err, out))
 	}
 	archive, err := zip.OpenReader(file)
 	must(t, err)
 	defer archive.Close()
-	dir := t.TempDir()
-	must(t, os.CopyFS(dir, archive))
+	temp := dir + "-" + rand.Text()
+	defer os.RemoveAll(temp)
+	must(t, os.CopyFS(temp, archive))
+	must(t, os.RemoveAll(filepath.Join(temp, "internal/compat"))) // buildPeer supplies today's
+	if err := os.Rename(temp, dir); !errors.Is(err, fs.ErrExist) {
+		must(t, err)
+	}
 	return dir
 }
 
 // build compiles a main package of the module in dir and returns the path of the executable.
-func build(t *testing.T, dir, pkg string) string {
+func build(t *testing.T, dir, pkg string, flags ...string) string {
 	t.Helper()
 	program := filepath.Join(t.TempDir(), filepath.Base(pkg))
-	if out, err := goCommand(t, "go", "build", "-C", dir, "-o", program, pkg).CombinedOutput(); err != nil {
+	args := slices.Concat([]string{"build", "-C", dir, "-ldflags=-s", "-o", program}, flags, []string{pkg})
+	if out, err := goCommand(t, "go", args...).CombinedOutput(); err != nil {
 		t.Fatalf("build %s in %s: %v\n%s", pkg, dir, err, out)
 	}
 	return program
@@ -52,9 +81,4 @@ func goCommand(t *testing.T, name string, args ...string) *exec.Cmd {
 	return cmd
 }
 
-func must(t *testing.T, err error) {
-	t.Helper()
-	if err != nil {
-		t.Fatal(err)
-	}
-}
+var must = servertest.Must

@@ -104,6 +104,41 @@ func testQueue(t *testing.T, s store, first, second version) {
 	holder.do("Release", lock)
 }
 
+// Both versions share the slots of a semaphore, and tokens increase in each slot.
+func testPermits(t *testing.T, a, b *process) {
+	req := peer.Request{Key: "permits", TTL: longTTL, Permits: 3, NoWait: true}
+	slotOf := func(reply peer.Reply) peer.Request { return peer.Request{Key: reply.Key, Token: reply.Token} }
+	holders := []*process{a, b, a}
+	var slots []peer.Request
+	for _, p := range holders {
+		slots = append(slots, slotOf(p.do("Acquire", req)))
+	}
+	for i, holder := range holders {
+		other := a
+		if holder == a {
+			other = b
+		}
+		req.NoWait = true
+		other.wantError("Acquire", req, peer.ErrHeld)
+		wantVisible(t, other, holder, slots[i])
+
+		req.NoWait = false
+		var next peer.Reply
+		done := make(chan error, 1)
+		go func() {
+			var err error
+			next, err = other.call("Acquire", req)
+			done <- err
+		}()
+		holder.do("Release", slots[i])
+		must(t, <-done)
+		if next.Key != slots[i].Key {
+			t.Fatalf("%s version got slot %q after %q was released", other.name, next.Key, slots[i].Key)
+		}
+		wantNewer(t, slotOf(next), slots[i])
+	}
+}
+
 // Break revokes exactly the named grant of the other version, and its holder is notified.
 func testBreak(t *testing.T, holder, operator *process) {
 	stale := holder.acquire("break", longTTL)
@@ -182,11 +217,15 @@ type criticalSection struct {
 }
 
 func (s *criticalSection) run(p *process) error {
-	const key = "contention"
-	reply, err := p.call("Acquire", peer.Request{Key: key, TTL: longTTL})
+	reply, err := p.call("Acquire", peer.Request{Key: "contention", TTL: longTTL})
 	if err != nil {
 		return err
 	}
+	return s.use(p, reply)
+}
+
+// use enters the section with the lock that p has acquired, and then releases it.
+func (s *criticalSection) use(p *process, reply peer.Reply) (err error) {
 	if s.occupied.Swap(true) {
 		err = fmt.Errorf("%s version acquired a held lock", p.name)
 	} else if last := s.lastToken.Swap(reply.Token); reply.Token <= last {
@@ -194,6 +233,6 @@ func (s *criticalSection) run(p *process) error {
 	}
 	time.Sleep(time.Millisecond)
 	s.occupied.Store(false)
-	_, releaseErr := p.call("Release", peer.Request{Key: key, Token: reply.Token})
+	_, releaseErr := p.call("Release", peer.Request{Key: reply.Key, Token: reply.Token})
 	return errors.Join(err, releaseErr)
 }

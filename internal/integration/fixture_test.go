@@ -90,14 +90,4 @@ func background(run func() error) <-chan error {
 	return result
 }
 
-func receive[T any](f fixture, from <-chan T) (value T) {
-	f.Helper()
-	select {
-	case value = <-from:
-	case <-time.After(timeout):
-		f.Fatal("timed out")
-	}
-	return value
-}
-
 func noWork(context.Context, *locker.Lock) error { return nil }

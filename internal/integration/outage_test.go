@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/locker/locker"
+	"github.com/locker/locker/internal/servertest"
 )
 
 func TestPartition(t *testing.T) {
@@ -32,7 +33,7 @@ func TestRestart(t *testing.T) {
 				return c.Close()
 			})
 		}, func() { f.want(f.server.Start(f.Context()), nil) })
-		f.want(receive(f, opened), nil)
+		f.want(servertest.Receive(f, opened), nil)
 	})
 }
 
@@ -53,7 +54,7 @@ func surviveOutage(f fixture, begin, end func()) {
 		return ctx.Err()
 	}
 	lead := background(func() error { return c.Lead(ctx, "leader", hold) })
-	firstTerm := receive(f, tokens)
+	firstTerm := servertest.Receive(f, tokens)
 	all := background(func() error {
 		return stopping.DoAll(ctx, []string{"b", "a"}, func(ctx context.Context, locks map[string]*locker.Lock) error {
 			return hold(ctx, locks["a"])
@@ -62,7 +63,7 @@ func surviveOutage(f fixture, begin, end func()) {
 			return nil
 		}))
 	})
-	receive(f, tokens)
+	servertest.Receive(f, tokens)
 	permits := locker.WithPermits(2)
 	one, two := f.acquire(c, "pool", permits), f.acquire(c, "pool", permits)
 	f.want(waiter.Do(ctx, "pool", noWork, permits, locker.WithNoWait()), locker.ErrHeld)
@@ -73,22 +74,22 @@ func surviveOutage(f fixture, begin, end func()) {
 
 	begin()
 	f.want(c.Ping(f.within(time.Second)), locker.ErrUnavailable)
-	if err := receive(f, impatient); !errors.Is(err, locker.ErrUnavailable) || errors.Is(err, locker.ErrHeld) {
+	if err := servertest.Receive(f, impatient); !errors.Is(err, locker.ErrUnavailable) || errors.Is(err, locker.ErrHeld) {
 		f.Errorf("wait during the outage = %v, want ErrUnavailable and not ErrHeld", err)
 	}
-	f.want(receive(f, all), locker.ErrLost)
+	f.want(servertest.Receive(f, all), locker.ErrLost)
 	f.want(one.Release(ctx), locker.ErrLost)
 	f.want(two.Release(ctx), locker.ErrLost)
 	end()
 
-	f.want(receive(f, shutdown), nil)
-	f.want(receive(f, patient), nil)
-	if term := receive(f, tokens); term <= firstTerm {
+	f.want(servertest.Receive(f, shutdown), nil)
+	f.want(servertest.Receive(f, patient), nil)
+	if term := servertest.Receive(f, tokens); term <= firstTerm {
 		f.Errorf("the second term has token %d, the first had %d", term, firstTerm)
 	}
 	f.want(c.Ping(ctx), nil)
 	f.want(c.Shutdown(f.within(timeout)), nil)
-	f.want(receive(f, lead), locker.ErrClosed)
+	f.want(servertest.Receive(f, lead), locker.ErrClosed)
 	if losses.Load() != 3 || compensations.Load() != 1 {
 		f.Errorf("got %d losses and %d compensations, want 3 and 1", losses.Load(), compensations.Load())
 	}

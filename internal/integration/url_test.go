@@ -172,3 +172,17 @@ func TestURLErrorsNameTheImport(t *testing.T) {
 		}
 	}
 }
+
+var errOwnBackend = errors.New("the program's backend")
+
+func init() { //nolint:gochecknoinits // schemes are registered once in a process
+	locker.Register("valkeys", func(context.Context, locker.Config) (locker.Locker, error) {
+		return nil, errOwnBackend
+	})
+}
+
+func TestURLOfProgramsOwnScheme(t *testing.T) {
+	if _, err := locker.Open(t.Context(), "valkeys:locks"); !errors.Is(err, errOwnBackend) {
+		t.Errorf("got %v, want %v", err, errOwnBackend)
+	}
+}

@@ -2,7 +2,6 @@ package peer
 
 import (
 	"context"
-	"fmt"
 	"strings"
 
 	"github.com/jackc/pgx/v5"
@@ -30,7 +29,7 @@ func (p *Peer) Swap(req Request, reply *Reply) (err error) {
 	case "postgres":
 		reply.Value, err = swapPostgres(ctx, p.guardURL, req)
 	default:
-		err = fmt.Errorf("no guard for scheme %q", scheme)
+		reply.Value, err = swapSQL(ctx, scheme, addr, req)
 	}
 	return sentinel(err)
 }

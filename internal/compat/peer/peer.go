@@ -1,5 +1,6 @@
 // Package peer is a lock client that a test controls over net/rpc. The same source is compiled
-// against the release and the working tree, so it may use only the released public API.
+// against each release and the working tree, so it may use only the first release's public API.
+// What needs a later one is in format2.go and shared.go.
 package peer
 
 import (
@@ -37,6 +38,8 @@ type Request struct {
 	Key      string
 	TTL      time.Duration
 	NoWait   bool
+	Permits  int
+	Shared   bool
 	Token    uint64
 	Value    string
 }
@@ -44,6 +47,7 @@ type Request struct {
 // Reply holds the results of all methods.
 type Reply struct {
 	Capabilities locker.Capabilities
+	Key          string // of the acquired slot
 	Token        uint64
 	Holding      locker.Holding
 	Value        string
@@ -80,14 +84,20 @@ func (p *Peer) Acquire(req Request, reply *Reply) error {
 	if req.NoWait {
 		opts = append(opts, locker.WithNoWait())
 	}
+	if req.Permits > 0 {
+		opts = append(opts, withPermits(req.Permits))
+	}
+	if req.Shared {
+		opts = append(opts, withShared())
+	}
 	lock, err := p.client.Acquire(context.Background(), req.Key, opts...)
 	if err != nil {
 		return sentinel(err)
 	}
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	p.locks[grant{req.Key, lock.Token()}] = lock
-	reply.Token = lock.Token()
+	p.locks[grant{lock.Key(), lock.Token()}] = lock
+	reply.Key, reply.Token = lock.Key(), lock.Token()
 	return nil
 }
 

@@ -50,6 +50,7 @@ func TestScenarios(t *testing.T) {
 			if len(lines) != len(sys.runs()) {
 				t.Errorf("%d lines, want one for each of %d scenarios", len(lines), len(sys.runs()))
 			}
+			charted := 0
 			for i, line := range lines {
 				var results []struct {
 					Scenario, Figure, Peer, Error string
@@ -65,14 +66,17 @@ func TestScenarios(t *testing.T) {
 					if r.Peer != ours || r.Error != "" || len(r.Rounds) != 1 || r.Rounds[0] == nil {
 						t.Errorf("%+v", r)
 					}
+					if r.Figure == "median time" || r.Figure == "throughput" {
+						charted++
+					}
 					if strings.HasPrefix(r.Figure, "canceled before") && *r.Rounds[0] <= 0 {
 						t.Errorf("the next holder had the lock %v ms before the holder was told", -*r.Rounds[0])
 					}
 				}
 			}
 			picture, err := os.ReadFile(filepath.Join(plots, sys.name+".svg"))
-			if bars := bytes.Count(picture, []byte("<rect ")) - 1; err != nil || bars < len(sys.runs()) {
-				t.Errorf("a picture with %d bars for %d scenarios, %v", bars, len(sys.runs()), err)
+			if bars := bytes.Count(picture, []byte("<rect ")) - 1; err != nil || bars != charted {
+				t.Errorf("a chart with %d bars for %d times and throughputs, %v", bars, charted, err)
 			}
 		})
 	}

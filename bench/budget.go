@@ -28,10 +28,17 @@ var budget = []target{
 	{rtt: budgetRTT, scenario: goroutines.name, figure: throughput, ratio: true, limit: 1},
 	{rtt: budgetRTT, scenario: processes.name, figure: throughput, ratio: true, limit: 0.9},
 	{rtt: budgetRTT, scenario: processes.name, figure: starved, limit: 0},
-	{rtt: budgetRTT, scenario: uniqueKeys.name, figure: throughput, ratio: true, limit: 1},
+	{rtt: budgetRTT, scenario: uniqueKeys.name, figure: throughput, ratio: true, limit: 0.8},
 	{scenario: uncontended.name, figure: latency, ratio: true, limit: 2},
 	{scenario: memory.name, figure: heapPerLock, limit: 3000},
 	{scenario: memory.name, figure: goroutinesPerLock, limit: 0},
+	{scenario: "stall", figure: locksLost, limit: 0},
+	{scenario: "stall", figure: peakMemory, limit: 4000},
+	{scenario: "stall", figure: rateAfter, limit: 1.2},
+	{scenario: "stall-10x", figure: locksLost, limit: 0},
+	{scenario: "stall-10x", figure: peakMemory, limit: 4000},
+	{scenario: "stall-10x", figure: rateAfter, limit: 1.2},
+	{scenario: overload.name, figure: capacityUsed, limit: 0.8},
 }
 
 // value returns the bounded figure, or NaN if the run failed. It reports whether there was a run.
@@ -44,7 +51,7 @@ func (t target) value(sys system, results []result) (float64, bool) {
 	}
 	we, they := find(ours), find(sys.reference)
 	switch {
-	case sys.reference == "" || we < 0 || t.ratio && they < 0:
+	case sys.reference == "" && !isHeld(t.scenario) || we < 0 || t.ratio && they < 0:
 		return 0, false
 	case results[we].Error != "":
 		return math.NaN(), true

@@ -46,9 +46,9 @@ func TestBudgetVerdict(t *testing.T) {
 	}{
 		{uncontended, latency, 4.2, 4, "", "1.05 at most 1.1 met"},
 		{uncontended, latency, 5, 4, "", "1.25 at most 1.1 MISSED"},
-		{uniqueKeys, throughput, 60, 100, "", "0.60 at least 1 MISSED"},
-		{uniqueKeys, throughput, 200, 100, "", "2.00 at least 1 met"},
-		{uniqueKeys, throughput, 200, 100, "timeout", "NaN at least 1 MISSED"},
+		{uniqueKeys, throughput, 60, 100, "", "0.60 at least 0.8 MISSED"},
+		{uniqueKeys, throughput, 200, 100, "", "2.00 at least 0.8 met"},
+		{uniqueKeys, throughput, 200, 100, "timeout", "NaN at least 0.8 MISSED"},
 		{roundTrips, handoffTrips, 2.2, 9, "", "2.20 at most 2 met"},
 		{roundTrips, handoffTrips, 3, 9, "", "3.00 at most 2 MISSED"},
 	} {

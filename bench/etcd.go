@@ -31,6 +31,7 @@ var etcdSystem = system{
 	},
 	watch:     newEtcdMonitor,
 	reference: "concurrency.Mutex",
+	held:      1000,
 	peers: []peer{
 		{name: ours, open: openLocker},
 		{name: "concurrency.Mutex", module: "go.etcd.io/etcd/client/v3", open: openMutexes},

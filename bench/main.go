@@ -33,7 +33,7 @@ func main() {
 	flag.IntVar(&s.rounds, "rounds", 3, "number of rounds; the median is reported")
 	flag.StringVar(&s.url, "url", "", "use this server instead of a private one; needs -server")
 	flag.BoolVar(&s.json, "json", false, "print every round as JSON, a line for each scenario, instead of tables")
-	flag.StringVar(&s.plots, "plots", "", "write a chart for each server to this `directory`")
+	flag.StringVar(&s.plots, "plots", "", "write a chart of each server's times and throughputs to this `directory`")
 	flag.BoolVar(&s.quick, "quick", false, "small loads that only show that everything works")
 	flag.Parse()
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt)
@@ -114,7 +114,7 @@ func run(ctx context.Context, s settings, out io.Writer) error {
 		return err
 	}
 	for _, sys := range systems {
-		own := slices.DeleteFunc(slices.Clone(all), func(r result) bool { return r.system != sys.name })
+		own := slices.DeleteFunc(slices.Clone(all), func(r result) bool { return r.system != sys.name || !r.charted() })
 		if len(own) == 0 {
 			continue
 		}

@@ -4,6 +4,7 @@ import (
 	"context"
 	"net/url"
 	"runtime/debug"
+	"slices"
 	"time"
 
 	"github.com/locker/locker"
@@ -23,15 +24,23 @@ type system struct {
 	local bool
 	// scenarios are its own; nil: those of all.
 	scenarios []scenario
+	// held is the smaller number of locks in the held-locks scenarios; 0 if they do not apply.
+	held int
+	// variant is what this library's URLs add to the server's scheme.
+	variant string
 }
 
 var systems = []system{redisSystem, redlockSystem, etcdSystem, postgresSystem, tableSystem, fileSystem}
 
 func (sys system) runs() []scenario {
+	runs := scenarios
 	if sys.scenarios != nil {
-		return sys.scenarios
+		runs = sys.scenarios
 	}
-	return scenarios
+	if sys.held > 0 {
+		runs = slices.Concat(runs, heldScenarios(sys.held))
+	}
+	return runs
 }
 
 // monitor counts what a server sees of its clients.

@@ -14,7 +14,8 @@ import (
 	"time"
 )
 
-// A proxy forwards TCP connections, adds a round-trip time, and can simulate a partition.
+// A proxy forwards TCP connections, adds a round-trip time, and can simulate a partition, a stall or
+// a slow link.
 //
 // The whole delay is applied to the server's replies. Clients cannot tell that from half the delay
 // in each direction, and it incurs the timer's error only once.
@@ -24,6 +25,34 @@ type proxy struct {
 	partitioned atomic.Bool // connections stay open, but nothing passes
 	cancel      context.CancelFunc
 	wg          sync.WaitGroup
+
+	sent           atomic.Int64 // bytes from clients
+	bytesPerSecond atomic.Int64 // the limit for all clients together; 0 for none
+
+	mu   sync.Mutex
+	free time.Time // until when requests are held up
+}
+
+// delay holds up requests for d longer, and returns the time until they pass.
+func (p *proxy) delay(d time.Duration) time.Duration {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	now := time.Now()
+	d += max(p.free.Sub(now), 0)
+	p.free = now.Add(d)
+	return d
+}
+
+// admit waits until a request of n bytes may pass.
+func (p *proxy) admit(ctx context.Context, n int) {
+	p.sent.Add(int64(n))
+	var takes time.Duration
+	if rate := p.bytesPerSecond.Load(); rate > 0 {
+		takes = time.Duration(n) * time.Second / time.Duration(rate)
+	}
+	if wait := p.delay(takes); wait > 0 {
+		settle(ctx, wait)
+	}
 }
 
 // urlHosts splits a URL around its host list, which net/url does not support.
@@ -97,7 +126,10 @@ func (p *proxy) forward(ctx context.Context, client net.Conn, target string) {
 	defer context.AfterFunc(ctx, func() { server.Close() })()
 	p.wg.Go(func() {
 		defer server.Close()
-		p.read(ctx, client, func(data []byte) { _, _ = server.Write(data) })
+		p.read(ctx, client, func(data []byte) {
+			p.admit(ctx, len(data))
+			_, _ = server.Write(data)
+		})
 	})
 
 	// Reading continues while earlier chunks wait, so pipelined replies share one delay.

@@ -37,6 +37,7 @@ var redisSystem = system{
 	},
 	watch:     newRedisMonitor,
 	reference: "rueidislock",
+	held:      10_000,
 	peers: []peer{
 		{name: ours, open: openLocker},
 		{name: "redislock", module: "github.com/bsm/redislock", open: openRedislock, mute: true},

@@ -74,6 +74,9 @@ func (r result) text() string {
 	return strings.TrimSpace(strconv.FormatFloat(rounded, 'f', -1, 64) + " " + r.Unit)
 }
 
+// charted reports whether r belongs in a chart. The other figures appear only in the tables.
+func (r result) charted() bool { return r.Figure == latency.name || r.Figure == throughput.name }
+
 // plot draws results: a bar for each peer's median, and a line for the spread over the rounds.
 func plot(file string, results []result) error {
 	const width, label, bars, line = 940, 210, 500, 20

@@ -16,32 +16,28 @@ import (
 	"github.com/locker/locker/internal/servertest/redistest"
 )
 
-// onlyHere are the rows that need what no single machine has. With -short, groups of servers run no others.
-const onlyHere = "isolated"
-
-// together lets suites run at the same time with -short. Otherwise they run one after another, because most load the machine with a
-// group of servers, and are about time; the other tests, which mostly wait, run together after them.
-func together(t *testing.T) {
-	t.Helper()
-	if testing.Short() {
-		t.Parallel()
-	}
-}
+// With -short, the suites run only the checks that containers add to the tests of the same versions
+// as processes: a partition between servers, and a restart, which shows that the image works.
+const (
+	onlyHere = "isolated"
+	restart  = "^restart$"
+)
 
 func TestRedis(t *testing.T) {
-	together(t)
-	conformance.Run(t, redistest.Harness(t, startRedis(t, imageOf(t, "redis"))))
+	t.Parallel()
+	conformance.Run(servertest.Short(t, restart), redistest.Harness(t, startRedis(t, imageOf(t, "redis"))))
 }
 
 func TestRedlock(t *testing.T) {
 	if testing.Short() {
 		t.Skip("skipped with -short: redisbackend tests this topology without containers")
 	}
+	t.Parallel()
 	conformance.Run(t, redistest.RedlockHarness(t, startRedlock(t, 5)))
 }
 
 func TestSentinel(t *testing.T) {
-	together(t)
+	t.Parallel()
 	group := startSentinel(t)
 	h := redistest.SentinelHarness(t, group)
 	h.Cluster.Isolate, h.Cluster.Rejoin = group.Isolate, group.Rejoin
@@ -52,16 +48,17 @@ func TestCluster(t *testing.T) {
 	if testing.Short() {
 		t.Skip("skipped with -short: redisbackend tests this topology without containers")
 	}
+	t.Parallel()
 	conformance.Run(t, redistest.ClusterHarness(t, startCluster(t)))
 }
 
 func TestEtcd(t *testing.T) {
-	together(t)
-	conformance.Run(t, etcdtest.Harness(t, startEtcd(t, imageOf(t, "etcd"))))
+	t.Parallel()
+	conformance.Run(servertest.Short(t, restart), etcdtest.Harness(t, startEtcd(t, imageOf(t, "etcd"))))
 }
 
 func TestEtcdCluster(t *testing.T) {
-	together(t)
+	t.Parallel()
 	cluster := startEtcdCluster(t)
 	h := etcdtest.ClusterHarness(t, &cluster.EtcdCluster)
 	h.Cluster.Isolate, h.Cluster.Rejoin = cluster.isolate, cluster.rejoin
@@ -69,8 +66,34 @@ func TestEtcdCluster(t *testing.T) {
 }
 
 func TestPostgres(t *testing.T) {
-	together(t)
-	conformance.Run(t, pgtest.Harness(t, startPostgres(t, imageOf(t, "postgres")), ""))
+	t.Parallel()
+	conformance.Run(servertest.Short(t, restart), pgtest.Harness(t, startPostgres(t, imageOf(t, "postgres")), ""))
+}
+
+func TestPostgresTable(t *testing.T) {
+	t.Parallel()
+	server := startPostgres(t, imageOf(t, "postgres"))
+	testTable(t, server, strings.Replace(server.URL, "://", "+table://", 1))
+}
+
+func TestMySQL(t *testing.T) {
+	t.Parallel()
+	server := startMySQL(t, imageOf(t, "mysql"))
+	testTable(t, server, server.URL)
+}
+
+func testTable(t *testing.T, server *servertest.Server, url string) {
+	t.Helper()
+	conformance.Run(servertest.Short(t, restart), conformance.Harness{
+		AtOnce:     10,
+		StrictLoad: true,
+		Records:    true,
+		Open:       pgtest.Opener(url),
+		Small:      pgtest.Opener(url + "&max_conns=2"),
+		Server: conformance.Server{
+			Pause: server.Pause, Resume: server.Resume, Crash: server.Crash, Restart: server.Restart, Wipe: server.Wipe,
+		},
+	})
 }
 
 // TestRefused is about servers that are too old: an error must say so at once, and name what is needed.
@@ -96,7 +119,7 @@ func TestRefused(t *testing.T) {
 				_, err = l.Acquire(context.Background(), locker.Request{Key: "k", ID: uuid.NewString(), TTL: time.Minute, NoWait: true})
 				defer l.Close()
 			}
-			if err == nil || !strings.Contains(err.Error(), v.number) || !strings.Contains(err.Error(), "the oldest that works is "+oldest) {
+			if err == nil || !strings.Contains(err.Error(), v.number) || !strings.Contains(err.Error(), oldest+" or later is required") {
 				t.Errorf("got the error %v, want one that names %s and the oldest that works", err, v.number)
 			}
 		})

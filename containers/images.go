@@ -57,11 +57,7 @@ func getUsual(ctx context.Context) error {
 		if os.Getenv(variableOf(server)) != "" {
 			continue
 		}
-		if _, err := output(ctx, "docker", "image", "inspect", image.pull); err == nil {
-			continue
-		}
-		if _, err := output(ctx, "docker", "pull", "--quiet", image.pull); err == nil {
-			say("pulled %s", image.pull)
+		if pull(ctx, image.pull) == nil {
 			continue
 		}
 		if err := makeImages(ctx, []string{image.made}); err != nil {
@@ -129,6 +125,8 @@ func (v version) config() []string {
 		return []string{`CMD ["/usr/local/bin/etcd"]`}
 	case "postgres":
 		return []string{`ENTRYPOINT ["/postgres.sh"]`, "USER 70:70"}
+	case "mysql":
+		return []string{`CMD ["/usr/sbin/mysqld"]`}
 	default:
 		return []string{fmt.Sprintf(`ENTRYPOINT ["/usr/bin/%s"]`, v.pkg), "WORKDIR /data"}
 	}
@@ -159,6 +157,10 @@ func (v version) unpack() []string {
 	if v.server == "postgres" {
 		packages += ",dash"
 		finish += account + "cat >postgres.sh <<'END'\n" + postgresScript + "END\nchmod 755 postgres.sh\n"
+	}
+	if v.server == "mysql" { // the tests initialize the data from a shell
+		packages += ",dash"
+		finish += "ln -sf dash usr/bin/sh\n"
 	}
 	return []string{
 		"mmdebstrap", "--variant=extract", "--quiet", "--include=" + packages, "--setup-hook=" + links, "--extract-hook=" + finish, v.release,

@@ -2,12 +2,11 @@ package main
 
 import (
 	"os"
-	"strings"
 	"testing"
 )
 
 func TestDocumentMatchesGenerator(t *testing.T) {
-	lines, err := earlierLines()
+	rows, err := readRows()
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -15,7 +14,7 @@ func TestDocumentMatchesGenerator(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if want := render(lines); !strings.HasPrefix(string(got), want) {
-		t.Errorf("%s should start with:\n%s", document, want)
+	if want := render(rows); string(got) != want {
+		t.Errorf("%s should be:\n%s", document, want)
 	}
 }

@@ -1,7 +1,10 @@
 package main
 
 import (
+	"context"
 	"errors"
+	"strconv"
+	"sync"
 	"testing"
 	"time"
 
@@ -54,4 +57,15 @@ func TestMiniredis(t *testing.T) {
 	if err := third.Extend(ctx); !errors.Is(err, locker.ErrLost) {
 		t.Errorf("Extend after Break: %v", err)
 	}
+
+	var calls sync.WaitGroup
+	for i := range 8 {
+		calls.Go(func() {
+			extend := func(ctx context.Context, lock *locker.Lock) error { return lock.Extend(ctx) }
+			if err := byURL.Do(ctx, strconv.Itoa(i), extend); err != nil {
+				t.Error(err)
+			}
+		})
+	}
+	calls.Wait()
 }

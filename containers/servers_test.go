@@ -2,6 +2,7 @@ package main
 
 import (
 	"context"
+	"database/sql"
 	"errors"
 	"fmt"
 	"os"
@@ -20,6 +21,8 @@ import (
 	"github.com/locker/locker/internal/servertest"
 	"github.com/locker/locker/internal/servertest/etcdtest"
 	"github.com/locker/locker/internal/servertest/redistest"
+	_ "github.com/locker/locker/sqlbackend/mysql"
+	_ "github.com/locker/locker/sqlbackend/postgres"
 )
 
 // imageOf is the image that a variable names, else the usual one. Where it cannot be had the test is skipped.
@@ -84,6 +87,20 @@ func postgresRecipe(image string) recipe {
 			}),
 			testcontainers.WithCmd("-c", "max_connections=500", "-c", "shared_buffers=32MB", "-c", "fsync=off"),
 		},
+	}
+}
+
+// mysqlRecipe makes a MySQL that is set up like that of servertest. It bypasses an official image's
+// entry point, so that all images start alike.
+func mysqlRecipe(image string) recipe {
+	const script = `set -e -- /usr/sbin/mysqld --no-defaults --user=root --datadir=/data/mysql --secure-file-priv=NULL \
+		--innodb-flush-method=nosync --innodb-doublewrite=OFF --sync-binlog=0 --performance-schema=OFF
+		[ -d /data/mysql ] || "$@" --initialize-insecure
+		printf '%s;\n' 'CREATE DATABASE IF NOT EXISTS test' 'CREATE USER IF NOT EXISTS root' 'GRANT ALL ON *.* TO root' >/tmp/init.sql
+		exec "$@" --init-file=/tmp/init.sql --socket=/data/socket --mysqlx=OFF --skip-name-resolve --max-connections=1000`
+	return recipe{
+		name: "mysql", image: image, port: "3306/tcp", data: "/data", polite: "TERM", serves: servertest.MySQLServes, run: runAny,
+		opts: []testcontainers.ContainerCustomizer{testcontainers.WithEntrypoint("/bin/sh"), testcontainers.WithCmd("-c", script)},
 	}
 }
 
@@ -152,6 +169,23 @@ func startPostgres(t testing.TB, image string) *servertest.Server {
 	defer conn.Close(context.Background())
 	version, _, _ := strings.Cut(conn.PgConn().ParameterStatus("server_version"), " ")
 	t.Logf("the server is PostgreSQL %s", version)
+	return server
+}
+
+func startMySQL(t testing.TB, image string) *servertest.Server {
+	t.Helper()
+	server := use(t, mysqlRecipe(image).on(newNetwork(t), "mysql"))
+	server.URL = "mysql://root@" + server.Addr + "/test?tls=false"
+	db, err := sql.Open("mysql", "root@tcp("+server.Addr+")/test")
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer db.Close()
+	var version string
+	if err := db.QueryRowContext(t.Context(), "SELECT SUBSTRING_INDEX(VERSION(), '-', 1)").Scan(&version); err != nil {
+		t.Fatal(err)
+	}
+	t.Logf("the server is MySQL %s", version)
 	return server
 }
 

@@ -8,7 +8,7 @@ import (
 // version is a server's version that the tests run on. Its image is pulled, or made where that is possible without a
 // registry: of a Debian package, or of a Go module.
 type version struct {
-	server string // "redis", "valkey", "etcd", "postgres"
+	server string // "redis", "valkey", "etcd", "postgres", "mysql"
 	number string // as people call it
 
 	pull string // the official image; "" if it is made
@@ -40,6 +40,7 @@ var versions = []version{
 	{server: "postgres", number: "16", pull: "postgres:16"},
 	{server: "postgres", number: "17", release: "trixie", pkg: "postgresql-17"},
 	{server: "postgres", number: "18", release: "sid", pkg: "postgresql-18"},
+	{server: "mysql", number: "9.7", release: "sid", pkg: "mysql-server-core"},
 }
 
 // usual are the versions that the tests run on when no variable names an image: the current official one, or the one that
@@ -48,6 +49,7 @@ var usual = map[string]struct{ pull, made string }{
 	"redis":    {"redis:8", "redis:7.0"},
 	"etcd":     {"gcr.io/etcd-development/etcd:v3.7.3", "etcd:3.7"},
 	"postgres": {"postgres:18", "postgres:15"},
+	"mysql":    {"mysql:9", "mysql:9.7"},
 }
 
 // image is what the engine knows it by.

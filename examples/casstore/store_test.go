@@ -11,12 +11,14 @@ import (
 	"github.com/locker/locker"
 	"github.com/locker/locker/casbackend"
 	"github.com/locker/locker/conformance"
+	"github.com/locker/locker/conformance/storetest"
 	"github.com/locker/locker/internal/servertest"
 )
 
 func TestConformance(t *testing.T) {
 	dsn := newDatabase(t) // such as "root@tcp(127.0.0.1:3306)/test", with Schema applied
 	conformance.Run(t, conformance.Harness{
+		Records: true,
 		Open: func(ctx context.Context, network *conformance.Network) (locker.Locker, error) {
 			config, err := mysql.ParseDSN(dsn + "?interpolateParams=true")
 			if err != nil {
@@ -35,6 +37,25 @@ func TestConformance(t *testing.T) {
 				return nil, errors.Join(err, db.Close())
 			}
 			return casbackend.New(ctx, Store{db}, casbackend.Options{Name: "casstore"})
+		},
+	})
+}
+
+func TestStore(t *testing.T) {
+	dsn := newDatabase(t)
+	storetest.Run(t, storetest.Harness{
+		Open: func(_ context.Context, network *conformance.Network) (casbackend.Store, error) {
+			config, err := mysql.ParseDSN(dsn + "?interpolateParams=true")
+			if err != nil {
+				return nil, err
+			}
+			config.DialFunc = network.DialContext
+			config.Logger = &mysql.NopLogger{}
+			connector, err := mysql.NewConnector(config)
+			if err != nil {
+				return nil, err
+			}
+			return Store{sql.OpenDB(connector)}, nil
 		},
 	})
 }

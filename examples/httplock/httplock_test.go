@@ -17,7 +17,7 @@ import (
 	"github.com/locker/locker/conformance"
 )
 
-// holdsFor names the server of a process that is a holder in one of the suite's rows.
+// holdsFor names the server of a process that is a holder in one of the suite's checks.
 const holdsFor = "HTTPLOCK_TEST_HOLDS_FOR"
 
 func TestMain(m *testing.M) {
@@ -44,7 +44,7 @@ func TestConformance(t *testing.T) {
 		Server: conformance.Server{
 			Pause:  s.pause,
 			Resume: s.resume,
-			// This server has nothing on disk, so that it always comes back empty.
+			// This server keeps nothing on disk, so it always restarts empty.
 			Crash:   s.restart,
 			Restart: s.restart,
 			Wipe:    s.restart,

@@ -1,5 +1,5 @@
 // Longjob shows a job that outlives its TTL and then loses its lock in a network partition. The job
-// is canceled before the next worker starts, and compensates.
+// is canceled before the next worker starts. That worker recovers and resumes it.
 //
 // It needs no server: both workers share a store in memory, and the partition is simulated.
 package main
@@ -11,17 +11,20 @@ import (
 	"io"
 	"log"
 	"os"
+	"strconv"
 	"sync/atomic"
 	"time"
 
 	"github.com/locker/locker"
+	"github.com/locker/locker/job"
 	"github.com/locker/locker/membackend"
 )
 
 const (
-	key         = "import"
 	ttl         = time.Second
 	margin      = 400 * time.Millisecond // the time that a job gets to stop
+	pages       = 3
+	pageTime    = 900 * time.Millisecond
 	partitionAt = 2100 * time.Millisecond
 )
 
@@ -38,56 +41,60 @@ func run(ctx context.Context, out io.Writer) error {
 	}
 
 	store := membackend.NewStore()
-	conn := &connection{Locker: store.Locker()}
-	a, err := locker.New(conn, locker.WithTTL(ttl), locker.WithMargin(margin), locker.WithReleaseTimeout(margin))
+	conn := &connection{Backend: store.Locker()}
+	a, err := locker.New(conn, locker.WithHolder("A"),
+		locker.WithTTL(ttl), locker.WithMargin(margin), locker.WithReleaseTimeout(margin))
 	if err != nil {
 		return err
 	}
 	defer a.Close()
-	b, err := locker.New(store.Locker())
+	b, err := locker.New(store.Locker(), locker.WithHolder("B"))
 	if err != nil {
 		return err
 	}
 	defer b.Close()
 
-	successor := func(ctx context.Context, lock *locker.Lock) error {
-		say("B acquires the lock with token %d", lock.Token())
-		return ctx.Err()
-	}
-	successorDone := make(chan error, 1)
-
-	job := func(ctx context.Context, lock *locker.Lock) error {
-		say("A acquires the lock with token %d and a TTL of %v; B waits", lock.Token(), ttl)
-		go func() { successorDone <- b.Do(context.WithoutCancel(ctx), key, successor) }()
-
-		progress, partition := time.NewTimer(ttl*3/2), time.NewTimer(partitionAt)
-		for {
-			select {
-			case <-progress.C:
-				say("A is still working, because its lock is renewed")
-			case <-partition.C:
-				conn.down.Store(true)
-				say("A loses its connection to the lock server")
-			case <-ctx.Done():
-				say("A is canceled: %v", context.Cause(ctx))
-				return ctx.Err()
+	importJob := job.Job{
+		Key: "import",
+		Recover: func(_ context.Context, run *job.Run) error {
+			say("%s gets the lock and recovers: the run of %s %s", run.Lock.Holder(), run.Previous.Holder, run.Previous.Outcome)
+			return nil
+		},
+		Work: func(ctx context.Context, run *job.Run) error {
+			worker := run.Lock.Holder()
+			done, _ := strconv.Atoi(string(run.Checkpoint)) // 0 without a checkpoint
+			say("%s starts at page %d with token %d", worker, done+1, run.Lock.Token())
+			for page := done + 1; page <= pages; page++ {
+				select {
+				case <-time.NewTimer(pageTime).C:
+				case <-ctx.Done():
+					say("%s is canceled: %v", worker, context.Cause(ctx))
+					return ctx.Err()
+				}
+				if err := run.Save(ctx, []byte(strconv.Itoa(page))); err != nil {
+					return err
+				}
+				say("%s has imported page %d of %d", worker, page, pages)
 			}
-		}
-	}
-	undo := func(_ context.Context, lost *locker.LostError) error {
-		say("A compensates for its work under token %d", lost.Token)
-		return nil
+			return nil
+		},
 	}
 
-	if err := a.Do(ctx, key, job, locker.WithCompensation(undo)); !errors.Is(err, locker.ErrLost) {
+	successor := make(chan error, 1)
+	time.AfterFunc(pageTime, func() { successor <- importJob.Do(ctx, b) })
+	time.AfterFunc(partitionAt, func() {
+		conn.down.Store(true)
+		say("A loses its connection to the lock server")
+	})
+	if err := importJob.Do(ctx, a); !errors.Is(err, locker.ErrLost) {
 		return fmt.Errorf("expected a lost lock: %w", err)
 	}
-	return <-successorDone
+	return <-successor
 }
 
-// connection is a Locker whose renewals and releases fail while down is set.
+// connection is a backend whose renewals, releases and record writes fail while down is set.
 type connection struct {
-	locker.Locker
+	*membackend.Backend
 	down atomic.Bool
 }
 
@@ -95,12 +102,19 @@ func (c *connection) Extend(ctx context.Context, lease locker.Lease) (locker.Lea
 	if c.down.Load() {
 		return locker.Lease{}, locker.ErrUnavailable
 	}
-	return c.Locker.Extend(ctx, lease)
+	return c.Backend.Extend(ctx, lease)
 }
 
 func (c *connection) Release(ctx context.Context, lease locker.Lease) error {
 	if c.down.Load() {
 		return locker.ErrUnavailable
 	}
-	return c.Locker.Release(ctx, lease)
+	return c.Backend.Release(ctx, lease)
+}
+
+func (c *connection) WriteRecord(ctx context.Context, rec locker.Record) error {
+	if c.down.Load() {
+		return locker.ErrUnavailable
+	}
+	return c.Backend.WriteRecord(ctx, rec)
 }

@@ -8,7 +8,6 @@ import (
 	"os/exec"
 	"syscall"
 	"testing"
-	"time"
 
 	"github.com/locker/locker/internal/servertest"
 )
@@ -28,12 +27,7 @@ type replica struct {
 	addr string
 }
 
-func must(t *testing.T, err error) {
-	t.Helper()
-	if err != nil {
-		t.Fatal(err)
-	}
-}
+var must = servertest.Must
 
 func startReplica(t *testing.T, url string) replica {
 	port, err := servertest.FreePort(t.Context())
@@ -48,14 +42,7 @@ func startReplica(t *testing.T, url string) replica {
 	return r
 }
 
-func eventually(t *testing.T, what string, done func() bool) {
-	t.Helper()
-	for deadline := time.Now().Add(30 * time.Second); !done(); time.Sleep(50 * time.Millisecond) {
-		if time.Now().After(deadline) {
-			t.Fatal("timed out waiting for", what)
-		}
-	}
-}
+var eventually = servertest.Eventually
 
 func (r replica) awaitProbe(t *testing.T, status int) {
 	t.Helper()

@@ -1,0 +1,21 @@
+package recipes
+
+import (
+	"context"
+	"time"
+
+	"github.com/pressly/goose/v3"
+
+	"github.com/locker/locker"
+)
+
+// Migrate applies the pending migrations on one host at a time. The others wait and then find nothing
+// to do. If the lock is lost, the context is canceled and the running migration rolls back.
+//
+// It needs no job record, because goose records its own progress.
+func Migrate(ctx context.Context, client *locker.Client, provider *goose.Provider) error {
+	return client.Do(ctx, "migrations", func(ctx context.Context, _ *locker.Lock) error {
+		_, err := provider.Up(ctx)
+		return err
+	}, locker.WithWait(10*time.Minute), locker.WithTTL(30*time.Second), locker.WithMargin(5*time.Second))
+}

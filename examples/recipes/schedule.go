@@ -1,0 +1,38 @@
+package recipes
+
+import (
+	"context"
+	"errors"
+	"log/slog"
+
+	"github.com/go-co-op/gocron/v2"
+	"github.com/robfig/cron/v3"
+
+	"github.com/locker/locker"
+	"github.com/locker/locker/job"
+)
+
+// Gocron adds j to a gocron scheduler. The scheduler's Shutdown cancels a running job.
+//
+// Every host may run the same schedule. Set j.Every, and schedule more often than that: the extra
+// calls are skipped after a success, and retry after a failure.
+func Gocron(s gocron.Scheduler, when gocron.JobDefinition, client *locker.Client, j job.Job) error {
+	task := gocron.NewTask(func(ctx context.Context) { tick(ctx, client, j) })
+	_, err := s.NewJob(when, task, gocron.WithName(j.Key))
+	return err
+}
+
+// Cron is like [Gocron] for robfig/cron, whose jobs have no context. Canceling ctx stops a running job.
+func Cron(ctx context.Context, c *cron.Cron, spec string, client *locker.Client, j job.Job) error {
+	_, err := c.AddFunc(spec, func() { tick(ctx, client, j) })
+	return err
+}
+
+// tick runs j, unless another host is running it or its period is done.
+func tick(ctx context.Context, client *locker.Client, j job.Job) {
+	j.Options = append([]locker.Option{locker.WithNoWait()}, j.Options...)
+	err := j.Do(ctx, client)
+	if err != nil && !errors.Is(err, locker.ErrHeld) && !errors.Is(err, job.ErrDone) {
+		slog.ErrorContext(ctx, "job failed", "key", j.Key, "error", err)
+	}
+}

@@ -1,16 +1,16 @@
-# The tests need real servers; setup installs them. The linters are pinned in tools/ and etcd in tools/etcd, modules of
+# The tests need real servers; setup installs them. The linters and the servers written in Go are pinned under tools/, in modules of
 # their own, so that they raise no version in go.mod, and are built into bin/.
 
 .DEFAULT_GOAL := help
-.PHONY: help setup test test-all test-long check images mmdebstrap test-containers test-matrix bench torture model update
+.PHONY: help setup setup-long test test-all test-long check images mmdebstrap test-containers test-matrix bench torture model update
 .NOTPARALLEL: # many tests depend on timing
 
-NESTED := bench containers lockerotel
+NESTED := bench containers examples/recipes lockerotel s3backend
 # Code in nested modules is linted from this commit on.
 RELEASE := 2eec176
 
 # What a test may not skip (see internal/servertest).
-export LOCKER_TEST_REQUIRE ?= redis,etcd,postgres,mariadb
+export LOCKER_TEST_REQUIRE ?= redis,etcd,postgres,mariadb,kubernetes,s3
 # By default, every test process sleeps for a second before it exits.
 export GORACE ?= atexit_sleep_ms=0
 
@@ -34,17 +34,26 @@ setup: bin/etcd ## install what the tests need (Debian, Ubuntu; elsewhere it say
 	$$sudo apt-get update -q; \
 	$$sudo apt-get install -q -y --no-install-recommends $$missing
 
+setup-long: setup bin/kube-apiserver bin/versitygw ## also build the servers that only the long tests need
+
+# The quick tier runs these suites without their load checks.
+SUITES := ^Test(Redis|Etcd|Postgres)Conformance$$
+
 # CI=true gives the conformance suite the wider time limits that the race detector needs.
 test: setup ## run the quick tests, with the race detector, on real servers
-	CI=true go test -short -race -shuffle=on -p 1 -parallel 4 ./...
+	CI=true go test -short -race -shuffle=on -p 1 -parallel 4 -skip '$(SUITES)/^load-' ./...
 
 test-all: test-long torture test-containers ## run every test: topologies, compatibility, torture and containers
 
-test-long: setup ## run the quick and the long tests, without torture and containers
-	CI=true LOCKER_TEST_LONG=1 go test -race -shuffle=on -p 1 -parallel 4 -timeout 20m ./...
+# SHORT=1 leaves out the checks that make test has run, and in containers the topologies that have run as processes.
+test-long: setup-long ## run the quick and the long tests, without torture and containers
+	CI=true LOCKER_TEST_LONG=1 go test -race -shuffle=on -p 1 -parallel 4 -timeout 20m $(if $(SHORT),-skip '$(SUITES)') ./...
+	$(if $(SHORT),CI=true go test -race -p 1 -run '$(SUITES)/^load-' ./redisbackend ./etcdbackend ./pgbackend)
 	CI=true LOCKER_TEST_LONG=1 go test -short -race -parallel 4 -tags locker_portable ./filebackend
 	CI=true LOCKER_TEST_LONG=1 go test -race -tags locker_portable -run TestMixedVersions/file ./internal/compat
+	CI=true LOCKER_TEST_LONG=1 PATH="$(CURDIR)/bin:$$PATH" go -C s3backend test -race -parallel 4 ./...
 	go -C lockerotel test -race ./...
+	go -C examples/recipes test -race ./...
 	CI=true go -C bench test -short ./...
 
 check: bin/golangci-lint ## vet and lint every module, and check formatting and go.mod
@@ -89,6 +98,17 @@ update: ## regenerate testdata/ and docs/command.md; review the diff
 
 bin/etcd: tools/etcd/go.mod tools/etcd/go.sum
 	CGO_ENABLED=0 go build -C tools/etcd -o $(CURDIR)/bin/etcd go.etcd.io/etcd/server/v3
+	@touch $@
+
+# Without optimization and debug information, these two large servers build sooner.
+UNOPTIMIZED := -gcflags='all=-N -l -dwarf=false' -ldflags='-s -w'
+
+bin/kube-apiserver: tools/kube-apiserver/go.mod tools/kube-apiserver/go.sum
+	CGO_ENABLED=0 go build -C $(<D) $(UNOPTIMIZED) -o $(CURDIR)/$@ k8s.io/kubernetes/cmd/kube-apiserver
+	@touch $@
+
+bin/versitygw: tools/versitygw/go.mod tools/versitygw/go.sum
+	CGO_ENABLED=0 go build -C $(<D) $(UNOPTIMIZED) -o $(CURDIR)/$@ github.com/versity/versitygw/cmd/versitygw
 	@touch $@
 
 bin/golangci-lint: tools/go.mod tools/go.sum

@@ -23,6 +23,8 @@ linters:
         - pattern: ^fmt\.Print.*$
           msg: a library does not print
         - pattern: ^print(ln)?$
+        - pattern: ^synctest\.Test$
+          msg: it can crash the race detector; use faketime.Test
     nolintlint:
       require-explanation: true
       require-specific: true
@@ -34,7 +36,13 @@ linters:
       - std-error-handling
     rules:
       - path: _test\.go$
-        linters: [forbidigo, noctx]
+        linters: [noctx]
+      - path: _test\.go$
+        linters: [forbidigo]
+        text: time\.(Sleep|After)|[pP]rint
+      - path: ^(internal/faketime/|example_guide_test\.go) # the guide shows what users can import
+        linters: [forbidigo]
+        text: synctest\.Test
       - path: (^|/)url\.go$ # a backend registers its URL scheme there
         linters: [gochecknoinits]
       - path: ^(bench|cmd|containers|examples|torture)/ # programs print

@@ -6,6 +6,8 @@ import (
 	"testing"
 	"testing/synctest"
 	"time"
+
+	"github.com/locker/locker/internal/faketime"
 )
 
 // What ends a call's context, whether Done was asked for before, after or not at all.
@@ -24,7 +26,7 @@ func TestCallContext(t *testing.T) {
 		{"its time is over", func(_, _ context.CancelCauseFunc, _ *callContext) { time.Sleep(time.Second) }, context.DeadlineExceeded, context.DeadlineExceeded},
 	} {
 		for _, asked := range []bool{false, true} {
-			synctest.Test(t, func(t *testing.T) {
+			faketime.Test(t, func(t *testing.T) {
 				parent, caller := context.WithCancelCause(context.WithValue(t.Context(), key, "value"))
 				defer caller(nil)
 				owner, client := context.WithCancelCause(t.Context())
@@ -73,7 +75,7 @@ var errForTest = errors.New("for this test")
 
 // The earlier of two deadlines counts.
 func TestCallContextDeadline(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	faketime.Test(t, func(t *testing.T) {
 		sooner, cancel := context.WithTimeout(t.Context(), time.Second)
 		defer cancel()
 		call := within(sooner, nil, time.Minute)

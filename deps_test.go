@@ -57,6 +57,8 @@ var importRules = map[string][]string{
 
 	"internal/clock": {"golang.org/x/sys"},
 
+	"internal/faketime": {},
+
 	"internal/backend": {".", "internal/clock"},
 
 	"internal/backend/pgurl": {".", "internal/backend/", "github.com/jackc/pgx/v5"},

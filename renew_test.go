@@ -11,12 +11,13 @@ import (
 	"time"
 
 	"github.com/locker/locker"
+	"github.com/locker/locker/internal/faketime"
 )
 
 // bubble runs a test in fake time.
 func bubble(t *testing.T, f func(t *testing.T)) {
 	t.Helper()
-	synctest.Test(t, f)
+	faketime.Test(t, f)
 }
 
 func TestHeartbeatRenewsEveryThirdOfTheTTL(t *testing.T) {

@@ -7,10 +7,10 @@ import (
 	"math/rand/v2"
 	"sync"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/locker/locker"
+	"github.com/locker/locker/internal/faketime"
 	"github.com/locker/locker/membackend"
 )
 
@@ -26,7 +26,7 @@ func TestSimulation(t *testing.T) {
 		seeds = min(seeds, 25)
 	}
 	for seed := range seeds {
-		synctest.Test(t, func(t *testing.T) {
+		faketime.Test(t, func(t *testing.T) {
 			s := &simulation{T: t, seed: seed, dice: rand.New(rand.NewPCG(seed, 0)), store: membackend.NewStore()} //nolint:gosec // The same seed throws the same dice.
 			s.run()
 			done, lost = done+s.done, lost+s.lost

@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/locker/locker"
+	"github.com/locker/locker/internal/faketime"
 )
 
 const collectInterval = retention / 2
@@ -50,7 +51,7 @@ type fixture struct {
 
 func run(t *testing.T, test func(fixture)) {
 	t.Helper()
-	synctest.Test(t, func(t *testing.T) {
+	faketime.Test(t, func(t *testing.T) {
 		f := fixture{T: t, store: newMemStore()}
 		f.link = &link{Store: f.store}
 		f.b, f.rival = f.open(f.link), f.open(f.store)

@@ -10,6 +10,7 @@ import (
 
 	"github.com/locker/locker"
 	"github.com/locker/locker/casbackend"
+	"github.com/locker/locker/internal/faketime"
 )
 
 // stalledServer counts the requests that it holds until they are canceled.
@@ -42,7 +43,7 @@ func (s *stalledServer) want(t *testing.T, when string, inFlight, idleClosed int
 }
 
 func TestLimiterKeepsSlotsOfAbandonedRequests(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	faketime.Test(t, func(t *testing.T) {
 		var s stalledServer
 		l := s.limiter(t, 2*time.Second)
 		for _, lane := range []struct {
@@ -74,7 +75,7 @@ func (s limitedStore) Get(ctx context.Context, key string) (casbackend.Entry, er
 }
 
 func TestRenewalDoesNotQueueBehindReads(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	faketime.Test(t, func(t *testing.T) {
 		var s stalledServer
 		l := s.limiter(t, time.Hour)
 		b, err := casbackend.New(t.Context(), limitedStore{&mapStore{entries: map[string]casbackend.Entry{}}, l}, casbackend.Options{})
@@ -99,7 +100,7 @@ func TestRenewalDoesNotQueueBehindReads(t *testing.T) {
 }
 
 func TestLimiterTimeoutsAndClose(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	faketime.Test(t, func(t *testing.T) {
 		var s stalledServer
 		l, start := s.limiter(t, time.Hour), time.Now()
 		if err := s.send(l, false, time.Hour); !errors.Is(err, locker.ErrUnavailable) || errors.Is(err, locker.ErrRefused) || time.Since(start) != 10*time.Second {

@@ -11,6 +11,7 @@ import (
 
 	"github.com/locker/locker"
 	"github.com/locker/locker/filebackend"
+	"github.com/locker/locker/internal/faketime"
 )
 
 func readRequest(label string) locker.Request {
@@ -63,7 +64,7 @@ func TestReadersSurviveRewriteByEarlierRelease(t *testing.T) {
 // An earlier release grants the lock to one waiting reader only.
 func TestReadersJoinAfterHandoffByEarlierRelease(t *testing.T) {
 	filebackend.NoWatches(t)
-	synctest.Test(t, func(t *testing.T) {
+	faketime.Test(t, func(t *testing.T) {
 		b := open(t, lockFolder(t))
 		holdForAnHour(t, b)
 		first, second := enqueueReader(t, b), enqueueReader(t, b)
@@ -78,7 +79,7 @@ func TestReadersJoinAfterHandoffByEarlierRelease(t *testing.T) {
 // long queue only rarely.
 func TestFirstReaderAdmitsOthersAfterEarlierRelease(t *testing.T) {
 	filebackend.NoWatches(t)
-	synctest.Test(t, func(t *testing.T) {
+	faketime.Test(t, func(t *testing.T) {
 		b := open(t, lockFolder(t))
 		holdForAnHour(t, b)
 		first := enqueueReader(t, b)
@@ -93,7 +94,7 @@ func TestFirstReaderAdmitsOthersAfterEarlierRelease(t *testing.T) {
 
 func TestDeadWriterDoesNotStopReaders(t *testing.T) {
 	filebackend.NoWatches(t)
-	synctest.Test(t, func(t *testing.T) {
+	faketime.Test(t, func(t *testing.T) {
 		dir := lockFolder(t)
 		b, dead := open(t, dir), open(t, dir)
 		acquire(t, b, readRequest("holder"))
@@ -110,7 +111,7 @@ func TestDeadWriterDoesNotStopReaders(t *testing.T) {
 // A waiting writer has set its timer by the reader whose lease ends last.
 func TestWriterIsNotifiedWhenLongestReaderLeaves(t *testing.T) {
 	filebackend.NoWatches(t)
-	synctest.Test(t, func(t *testing.T) {
+	faketime.Test(t, func(t *testing.T) {
 		b := open(t, lockFolder(t))
 		brief := readRequest("brief")
 		brief.TTL /= 2

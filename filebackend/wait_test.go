@@ -12,6 +12,7 @@ import (
 
 	"github.com/locker/locker"
 	"github.com/locker/locker/filebackend"
+	"github.com/locker/locker/internal/faketime"
 )
 
 // These tests run on a fake clock, which needs a mailbox without a watch. Leases still expire by the
@@ -39,7 +40,7 @@ func TestWaitingCostsTheSameAtAnyQueueLength(t *testing.T) {
 	filebackend.NoWatches(t)
 	allocations := func(ahead int) uint64 {
 		var before, after runtime.MemStats
-		synctest.Test(t, func(t *testing.T) {
+		faketime.Test(t, func(t *testing.T) {
 			b := open(t, lockFolder(t))
 			holdForAnHour(t, b)
 			filebackend.Crowd(t, b, "job", ahead)
@@ -79,7 +80,7 @@ func TestWaiterInLongQueue(t *testing.T) {
 		}, time.Second},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
-			synctest.Test(t, func(t *testing.T) {
+			faketime.Test(t, func(t *testing.T) {
 				b := open(t, lockFolder(t))
 				held := holdForAnHour(t, b)
 				result := enqueue(t, b, "first")
@@ -101,7 +102,7 @@ func TestWaiterInLongQueue(t *testing.T) {
 // The holder of a full mailbox empties it, and still learns of a revocation that was dropped.
 func TestMailboxIsEmptied(t *testing.T) {
 	filebackend.NoWatches(t)
-	synctest.Test(t, func(t *testing.T) {
+	faketime.Test(t, func(t *testing.T) {
 		b := open(t, lockFolder(t))
 		req, lost := request("job"), make(chan locker.Reason, 1)
 		req.Lost = func(reason locker.Reason) { lost <- reason }

@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/locker/locker"
+	"github.com/locker/locker/internal/faketime"
 	"github.com/locker/locker/job"
 	"github.com/locker/locker/membackend"
 )
@@ -104,7 +105,7 @@ type site struct {
 }
 
 func onSite(t *testing.T, test func(t *testing.T, s *site)) {
-	synctest.Test(t, func(t *testing.T) { test(t, &site{t: t, store: membackend.NewStore()}) })
+	faketime.Test(t, func(t *testing.T) { test(t, &site{t: t, store: membackend.NewStore()}) })
 }
 
 func (s *site) die(ctx context.Context, _ *job.Run) error { return s.host.die(ctx) }
@@ -419,7 +420,7 @@ func TestReaderCannotRunAJob(t *testing.T) {
 }
 
 func TestSkippedPeriodIsNotFailedWork(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	faketime.Test(t, func(t *testing.T) {
 		h := newHost(t, membackend.NewStore(), "a")
 		var results []error
 		observe := locker.WithObserver(locker.Observer(func(_ context.Context, e locker.Event) {

@@ -11,11 +11,11 @@ import (
 	"sync"
 	"sync/atomic"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/locker/locker"
 	"github.com/locker/locker/casbackend"
+	"github.com/locker/locker/internal/faketime"
 	"github.com/locker/locker/kubebackend"
 )
 
@@ -75,7 +75,7 @@ func acquire(t *testing.T, l locker.Locker, req locker.Request) locker.Lease {
 }
 
 func TestRetryAfter(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	faketime.Test(t, func(t *testing.T) {
 		b, p := openInProcess(t)
 		lease, start := acquire(t, b, request("a", "1")), time.Now()
 		var reads []time.Duration
@@ -111,7 +111,7 @@ func TestRetryAfter(t *testing.T) {
 }
 
 func TestRetryAfterPausesQueuedCreatesButNotRenewals(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	faketime.Test(t, func(t *testing.T) {
 		b, p := openInProcess(t)
 		lease := acquire(t, b, request("held", "1"))
 		var creates atomic.Int32
@@ -177,7 +177,7 @@ func TestErrorReplies(t *testing.T) {
 }
 
 func TestAbandonedReadsKeepTheirSlots(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	faketime.Test(t, func(t *testing.T) {
 		b, p := openInProcess(t)
 		lease := acquire(t, b, request("held", "1"))
 		var stalled atomic.Int32
@@ -218,7 +218,7 @@ func TestAbandonedReadsKeepTheirSlots(t *testing.T) {
 // The mock records no write times, so this tests the writer's estimate.
 func TestExpiryWithoutManagedFields(t *testing.T) {
 	for phase := time.Duration(0); phase < time.Second; phase += 111 * time.Millisecond {
-		synctest.Test(t, func(t *testing.T) {
+		faketime.Test(t, func(t *testing.T) {
 			b, _ := openInProcess(t)
 			time.Sleep(phase)
 			lease := acquire(t, b, request("key", "1"))

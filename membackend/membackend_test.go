@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/locker/locker"
+	"github.com/locker/locker/internal/faketime"
 	"github.com/locker/locker/internal/servertest"
 	"github.com/locker/locker/membackend"
 )
@@ -35,8 +36,7 @@ func start(t *testing.T, l locker.Locker, req locker.Request) (answers <-chan er
 }
 
 func TestLeaseEndsExactlyWithItsTTL(t *testing.T) {
-	t.Parallel()
-	synctest.Test(t, func(t *testing.T) {
+	faketime.Test(t, func(t *testing.T) {
 		store := membackend.NewStore()
 		a, b := store.Locker(), store.Locker()
 		lease := acquire(t, a, request("a"))
@@ -67,8 +67,7 @@ func TestLeaseEndsExactlyWithItsTTL(t *testing.T) {
 }
 
 func TestHeldTellsWhoAndForHowLong(t *testing.T) {
-	t.Parallel()
-	synctest.Test(t, func(t *testing.T) {
+	faketime.Test(t, func(t *testing.T) {
 		b := membackend.New()
 		acquire(t, b, request("a"))
 		time.Sleep(4 * time.Second)
@@ -83,8 +82,7 @@ func TestHeldTellsWhoAndForHowLong(t *testing.T) {
 }
 
 func TestExpireTellsTheHolderAndGrantsTheNext(t *testing.T) {
-	t.Parallel()
-	synctest.Test(t, func(t *testing.T) {
+	faketime.Test(t, func(t *testing.T) {
 		store := membackend.NewStore()
 		if store.Expire("k") {
 			t.Error("Expire of a key that nobody holds says that it was held")
@@ -114,8 +112,7 @@ func TestExpireTellsTheHolderAndGrantsTheNext(t *testing.T) {
 }
 
 func TestReleaseIsNoLoss(t *testing.T) {
-	t.Parallel()
-	synctest.Test(t, func(t *testing.T) {
+	faketime.Test(t, func(t *testing.T) {
 		store := membackend.NewStore()
 		b := store.Locker()
 		req := request("a")
@@ -130,8 +127,7 @@ func TestReleaseIsNoLoss(t *testing.T) {
 }
 
 func TestFinishedRequestsAreRememberedForAWhile(t *testing.T) {
-	t.Parallel()
-	synctest.Test(t, func(t *testing.T) {
+	faketime.Test(t, func(t *testing.T) {
 		b := membackend.New()
 		lease := acquire(t, b, request("released"))
 		for range 2 {
@@ -159,8 +155,7 @@ func TestFinishedRequestsAreRememberedForAWhile(t *testing.T) {
 }
 
 func TestRequestsAreIdempotent(t *testing.T) {
-	t.Parallel()
-	synctest.Test(t, func(t *testing.T) {
+	faketime.Test(t, func(t *testing.T) {
 		store := membackend.NewStore()
 		b := store.Locker()
 		first, again := acquire(t, b, request("a")), acquire(t, b, request("a"))
@@ -186,8 +181,7 @@ func TestRequestsAreIdempotent(t *testing.T) {
 }
 
 func TestWithdrawalEndsTheWait(t *testing.T) {
-	t.Parallel()
-	synctest.Test(t, func(t *testing.T) {
+	faketime.Test(t, func(t *testing.T) {
 		b := membackend.New()
 		acquire(t, b, request("a"))
 		answers := start(t, b, request("b"))
@@ -217,8 +211,7 @@ func TestLeaseOfAnotherStoreIsRefused(t *testing.T) {
 }
 
 func TestHoldingsInspectListAndBreak(t *testing.T) {
-	t.Parallel()
-	synctest.Test(t, func(t *testing.T) {
+	faketime.Test(t, func(t *testing.T) {
 		store := membackend.NewStore()
 		b := store.Locker()
 		began := time.Now()
@@ -272,8 +265,7 @@ func TestHoldingsInspectListAndBreak(t *testing.T) {
 }
 
 func TestClosedLockerAnswersErrClosed(t *testing.T) {
-	t.Parallel()
-	synctest.Test(t, func(t *testing.T) {
+	faketime.Test(t, func(t *testing.T) {
 		store := membackend.NewStore()
 		b, other := store.Locker(), store.Locker()
 		lease := acquire(t, b, request("a"))
@@ -304,8 +296,7 @@ func TestClosedLockerAnswersErrClosed(t *testing.T) {
 }
 
 func TestWaitEndsWithItsContext(t *testing.T) {
-	t.Parallel()
-	synctest.Test(t, func(t *testing.T) {
+	faketime.Test(t, func(t *testing.T) {
 		store := membackend.NewStore()
 		b := store.Locker()
 		acquire(t, b, request("a"))

@@ -5,10 +5,12 @@ import (
 	"slices"
 	"testing"
 	"testing/synctest"
+
+	"github.com/locker/locker/internal/faketime"
 )
 
 func TestSlotsServeRenewalsFirst(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	faketime.Test(t, func(t *testing.T) {
 		s := newSlots(1)
 		slot, _ := s.take(t.Context(), collecting)
 		served := make(chan priority, priorities)

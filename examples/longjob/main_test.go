@@ -4,7 +4,8 @@ import (
 	"os"
 	"strings"
 	"testing"
-	"testing/synctest"
+
+	"github.com/locker/locker/internal/faketime"
 )
 
 // The fake clock makes the printed times exact.
@@ -13,7 +14,7 @@ func TestOutputMatchesReadme(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	synctest.Test(t, func(t *testing.T) {
+	faketime.Test(t, func(t *testing.T) {
 		var out strings.Builder
 		if err := run(t.Context(), &out); err != nil {
 			t.Fatal(err)

@@ -7,6 +7,7 @@ import (
 	"testing"
 	"testing/synctest"
 
+	"github.com/locker/locker/internal/faketime"
 	_ "github.com/locker/locker/membackend"
 )
 
@@ -21,7 +22,7 @@ func TestSecondCopySkipsTheJob(t *testing.T) {
 	os.Stdout = out
 	defer func() { os.Stdout = stdout }()
 
-	synctest.Test(t, func(*testing.T) {
+	faketime.Test(t, func(*testing.T) {
 		first := make(chan struct{})
 		go func() {
 			defer close(first)

@@ -8,7 +8,6 @@ import (
 	"sync"
 	"testing"
 	"testing/fstest"
-	"testing/synctest"
 	"time"
 
 	"github.com/go-co-op/gocron/v2"
@@ -18,6 +17,7 @@ import (
 
 	"github.com/locker/locker"
 	"github.com/locker/locker/examples/recipes"
+	"github.com/locker/locker/internal/faketime"
 	"github.com/locker/locker/internal/servertest"
 	"github.com/locker/locker/job"
 	"github.com/locker/locker/membackend"
@@ -51,7 +51,7 @@ func TestSchedulers(t *testing.T) {
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
-			synctest.Test(t, func(t *testing.T) {
+			faketime.Test(t, func(t *testing.T) {
 				var mu sync.Mutex
 				var runs []string
 				j := job.Job{Key: "report", Every: time.Hour, Work: func(_ context.Context, run *job.Run) error {

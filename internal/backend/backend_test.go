@@ -5,15 +5,15 @@ import (
 	"errors"
 	"io"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/locker/locker"
 	"github.com/locker/locker/internal/backend"
+	"github.com/locker/locker/internal/faketime"
 )
 
 func TestGateCancelsAndWaits(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	faketime.Test(t, func(t *testing.T) {
 		gate := backend.NewGate()
 		call, leave, err := gate.Enter(t.Context())
 		if err != nil {
@@ -46,7 +46,7 @@ func TestGateCancelsAndWaits(t *testing.T) {
 }
 
 func TestFinishedForgets(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	faketime.Test(t, func(t *testing.T) {
 		var finished backend.Finished
 		finished.Add("old")
 		time.Sleep(backend.FinishedFor)

@@ -2,8 +2,9 @@ package clock
 
 import (
 	"testing"
-	"testing/synctest"
 	"time"
+
+	"github.com/locker/locker/internal/faketime"
 )
 
 func TestSinceIsTheLargerOfBothClocks(t *testing.T) {
@@ -43,7 +44,7 @@ func TestBubbleLeavesBootTimeOut(t *testing.T) {
 	if inBubble() {
 		t.Fatal("inBubble outside of a bubble")
 	}
-	synctest.Test(t, func(t *testing.T) {
+	faketime.Test(t, func(t *testing.T) {
 		c := System()
 		from := c.Now()
 		time.Sleep(time.Hour) // fake

@@ -10,6 +10,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/locker/locker/internal/faketime"
 	"github.com/locker/locker/internal/renewal"
 )
 
@@ -157,7 +158,7 @@ func modes(t *testing.T, test func(t *testing.T, batch, limit int)) {
 		"single": {1, renewal.MaxRequests + 1}, "batch": {512, renewal.MaxBatches + 1},
 	} {
 		t.Run(name, func(t *testing.T) {
-			synctest.Test(t, func(t *testing.T) { test(t, mode.batch, mode.limit) })
+			faketime.Test(t, func(t *testing.T) { test(t, mode.batch, mode.limit) })
 		})
 	}
 }
@@ -241,7 +242,7 @@ func TestHungLeasesLeaveOthersAlone(t *testing.T) {
 		"the oldest":  func(l *lease) bool { return l.id < 1000 },
 	} {
 		t.Run(name, func(t *testing.T) {
-			synctest.Test(t, func(t *testing.T) {
+			faketime.Test(t, func(t *testing.T) {
 				f := newFleet(t, 1, func(ctx context.Context, leases []*lease) error {
 					if hangs(leases[0]) {
 						return sleep(ctx, time.Hour)
@@ -290,7 +291,7 @@ func TestOverloadKeepsWhatTheServerCanRenew(t *testing.T) {
 
 // A second attempt takes longer than the first here, as it does when the two conflict in a store.
 func TestSlowServerIsGivenTime(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	faketime.Test(t, func(t *testing.T) {
 		var running atomic.Int32
 		var f *fleet
 		f = newFleet(t, 1, func(ctx context.Context, _ []*lease) error {
@@ -308,7 +309,7 @@ func TestSlowServerIsGivenTime(t *testing.T) {
 }
 
 func TestBatchesGrowOnADistantServer(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	faketime.Test(t, func(t *testing.T) {
 		f := newFleet(t, 512, func(ctx context.Context, _ []*lease) error { return sleep(ctx, time.Second) })
 		f.hold(10_000, "") // twice what batches of the first size can renew in time
 		f.until(2 * ttl)
@@ -318,7 +319,7 @@ func TestBatchesGrowOnADistantServer(t *testing.T) {
 
 // Each rise in latency makes a full shard give up more leases, so the size must settle.
 func TestQuickReplyOnAFullLinkDoesNotGrowBatches(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	faketime.Test(t, func(t *testing.T) {
 		var requests, oversized atomic.Int32
 		var f *fleet
 		f = newFleet(t, 64, func(ctx context.Context, leases []*lease) error {
@@ -337,7 +338,7 @@ func TestQuickReplyOnAFullLinkDoesNotGrowBatches(t *testing.T) {
 }
 
 func TestEarliestDeadlineFirst(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	faketime.Test(t, func(t *testing.T) {
 		var order []int
 		var mu sync.Mutex
 		turn := make(chan struct{})
@@ -379,7 +380,7 @@ func TestRenewalsAreSpreadAndBatched(t *testing.T) {
 }
 
 func TestRemoveWaitsForABatchWithoutCancelingIt(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	faketime.Test(t, func(t *testing.T) {
 		f := newFleet(t, 8, func(ctx context.Context, _ []*lease) error { return sleep(ctx, time.Second) })
 		f.hold(2, "")
 		f.until(interval)

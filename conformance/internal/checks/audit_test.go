@@ -3,13 +3,12 @@ package checks
 import (
 	"context"
 	"testing"
-	"testing/synctest"
 
 	"github.com/locker/locker"
+	"github.com/locker/locker/internal/faketime"
 )
 
 func TestOnlyAnEventOfTheCheckExcusesAnOverlap(t *testing.T) {
-	t.Parallel()
 	const disconnect, restart, failover = locker.EarlyFreeDisconnect, locker.EarlyFreeRestart, locker.EarlyFreeFailover
 	type fault func(t *trial, holder locker.Locker, net *Network)
 	server := func(d serverFault) fault {
@@ -44,7 +43,7 @@ func TestOnlyAnEventOfTheCheckExcusesAnOverlap(t *testing.T) {
 		"wipe needs no EarlyFree": {0, 0, server(serverWipe), Passed},
 	} {
 		t.Run(name, func(t *testing.T) {
-			synctest.Test(t, func(t *testing.T) {
+			faketime.Test(t, func(t *testing.T) {
 				s := newTestSuite(t, faultyLocker{server: always(ttlAtServer(half))}.harness(t))
 				s.caps.EarlyFree, s.Cluster.Members = c.declared, make([]Server, c.members)
 				saw(t, s.once(t.Context(), check{disruptive: true, run: func(t *trial) {

@@ -6,10 +6,10 @@ import (
 	"slices"
 	"sync/atomic"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/locker/locker"
+	"github.com/locker/locker/internal/faketime"
 )
 
 // batchBug is a bug that can be planted in a batcher.
@@ -108,10 +108,9 @@ func batchHarness(t *testing.T, bug batchBug) Harness {
 }
 
 func TestPlantedBatchBugsAreCaught(t *testing.T) {
-	t.Parallel()
 	for _, planted := range plantedBatchBugs {
 		t.Run(string(planted.bug), func(t *testing.T) {
-			synctest.Test(t, func(t *testing.T) {
+			faketime.Test(t, func(t *testing.T) {
 				s := newTestSuite(t, batchHarness(t, planted.bug))
 				saw(t, s.once(t.Context(), checksNamed(t, planted.check)[0]), Failed, planted.want)
 			})
@@ -121,9 +120,8 @@ func TestPlantedBatchBugsAreCaught(t *testing.T) {
 
 // The batcher is behind Wrap in the second harness, which must forward batches and shards.
 func TestCorrectBatchesPass(t *testing.T) {
-	t.Parallel()
 	for _, c := range batchChecks {
-		synctest.Test(t, func(t *testing.T) {
+		faketime.Test(t, func(t *testing.T) {
 			server := newMortal(false)
 			wrapped := Harness{TTL: time.Second, Open: func(_ context.Context, net *Network) (locker.Locker, error) {
 				return net.Wrap(&batcher{Locker: server.connect(), bug: correctBatches}), nil
@@ -136,8 +134,7 @@ func TestCorrectBatchesPass(t *testing.T) {
 }
 
 func TestClientsOfTheSuiteRenewInBatches(t *testing.T) {
-	t.Parallel()
-	synctest.Test(t, func(t *testing.T) {
+	faketime.Test(t, func(t *testing.T) {
 		var batched atomic.Bool
 		h := faultyLocker{}.harness(t)
 		open := h.Open

@@ -218,12 +218,10 @@ var brokenClusters = map[string][]groupFault{
 // TestBrokenClusters verifies that each cluster check fails on its bugs, and passes without them.
 func TestBrokenClusters(t *testing.T) {
 	servertest.Long(t)
-	t.Parallel()
 	for name, faults := range brokenClusters {
 		for i, fault := range append(faults, groupFault{}) {
 			broken := i < len(faults)
 			t.Run(fmt.Sprintf("%s/broken=%t#%d", name, broken, i), func(t *testing.T) {
-				t.Parallel()
 				want := Passed
 				if broken {
 					want = Failed

@@ -6,11 +6,11 @@ import (
 	"strings"
 	"sync"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/locker/locker"
 	"github.com/locker/locker/conformance/internal/faultnet"
+	"github.com/locker/locker/internal/faketime"
 	"github.com/locker/locker/membackend"
 )
 
@@ -209,10 +209,9 @@ func recordHarness(bug recordBug) Harness {
 }
 
 func TestPlantedRecordBugsAreCaught(t *testing.T) {
-	t.Parallel()
 	for _, planted := range plantedRecordBugs {
 		t.Run(string(planted.bug), func(t *testing.T) {
-			synctest.Test(t, func(t *testing.T) {
+			faketime.Test(t, func(t *testing.T) {
 				s := newTestSuite(t, recordHarness(planted.bug))
 				saw(t, s.once(t.Context(), checksNamed(t, planted.check)[0]), Failed, planted.want)
 			})
@@ -221,9 +220,8 @@ func TestPlantedRecordBugsAreCaught(t *testing.T) {
 }
 
 func TestCorrectRecordsPassAndAreDeleted(t *testing.T) {
-	t.Parallel()
 	for _, c := range recordChecks {
-		synctest.Test(t, func(t *testing.T) {
+		faketime.Test(t, func(t *testing.T) {
 			s := newTestSuite(t, recordHarness(correctRecords))
 			saw(t, s.once(t.Context(), c), Passed)
 			l, _ := s.Open(t.Context(), faultnet.NewNetwork())

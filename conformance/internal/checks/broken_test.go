@@ -9,10 +9,10 @@ import (
 	"strconv"
 	"strings"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/locker/locker"
+	"github.com/locker/locker/internal/faketime"
 	"github.com/locker/locker/internal/servertest"
 )
 
@@ -144,7 +144,7 @@ func TestMain(m *testing.M) {
 // onFakeClock runs a test in which no stall of the machine can hide a bug or expire a lease.
 func onFakeClock(t *testing.T, test func(*testing.T)) {
 	t.Helper()
-	synctest.Test(t, func(t *testing.T) {
+	faketime.Test(t, func(t *testing.T) {
 		test(t)
 		time.Sleep(time.Hour) // Let the goroutines of a planted bug end.
 	})
@@ -154,10 +154,8 @@ func onFakeClock(t *testing.T, test func(*testing.T)) {
 // timeout would not say what is broken.
 func TestBrokenLockers(t *testing.T) {
 	servertest.Long(t)
-	t.Parallel()
 	for _, broken := range slices.Concat(brokenLockers, brokenReaders) {
 		t.Run(strings.ReplaceAll(broken.name, " ", "-"), func(t *testing.T) {
-			t.Parallel()
 			run := onFakeClock
 			if slices.Contains(broken.checks, "nothing-piles-up") {
 				// It only counts, and on a fake clock it would poll thousands of goroutine profiles.
@@ -217,10 +215,8 @@ func TestEachCheckHasFailed(t *testing.T) {
 // TestMendedLockers verifies that correct variants of the broken backends pass the same checks.
 func TestMendedLockers(t *testing.T) {
 	servertest.Long(t)
-	t.Parallel()
 	for _, mended := range mendedLockers {
 		t.Run(strings.ReplaceAll(mended.name, " ", "-"), func(t *testing.T) {
-			t.Parallel()
 			onFakeClock(t, func(t *testing.T) {
 				s := newTestSuite(t, mended.harness(t))
 				s.runChecks(t.Context(), checksNamed(t, mended.checks...), func(r Result) {

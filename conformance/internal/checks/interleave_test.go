@@ -4,19 +4,17 @@ import (
 	"context"
 	"strings"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/locker/locker"
+	"github.com/locker/locker/internal/faketime"
 	"github.com/locker/locker/membackend"
 )
 
 func TestServerSideRaceIsCaughtWithPollingWaiters(t *testing.T) {
-	t.Parallel()
 	for _, op := range []string{"Extend", "Release"} {
 		t.Run(op, func(t *testing.T) {
-			t.Parallel()
-			synctest.Test(t, func(t *testing.T) {
+			faketime.Test(t, func(t *testing.T) {
 				h := faultyLocker{
 					server: inTwoSteps(op == "Extend"),
 					client: polls(func(int) time.Duration { return 250 * time.Millisecond }),

@@ -24,10 +24,8 @@ func hidesOutages(f *faulty) {
 
 func TestHiddenOutageIsReported(t *testing.T) {
 	servertest.Long(t)
-	t.Parallel()
 	for want, l := range map[Outcome]faultyLocker{Passed: {}, Skipped: {client: always(hidesOutages)}} {
 		t.Run(want.String(), func(t *testing.T) {
-			t.Parallel()
 			onFakeClock(t, func(t *testing.T) {
 				r := newTestSuite(t, l.harness(t)).run(t.Context(), checksNamed(t, "wait-ends-in-outage")[0])
 				summary := Summarize([]Result{r})

@@ -9,10 +9,10 @@ import (
 	"strings"
 	"sync"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/locker/locker"
+	"github.com/locker/locker/internal/faketime"
 	"github.com/locker/locker/membackend"
 )
 
@@ -151,8 +151,7 @@ func TestTrialCleansUpInReverse(t *testing.T) {
 }
 
 func TestTrialHelpersSeeWhatTheyClaim(t *testing.T) {
-	t.Parallel()
-	synctest.Test(t, func(t *testing.T) {
+	faketime.Test(t, func(t *testing.T) {
 		saw(t, runOne(t, func(t *trial) {
 			a, _ := t.open()
 			b, _ := t.open()
@@ -190,8 +189,7 @@ func TestTrialHelpersSeeWhatTheyClaim(t *testing.T) {
 }
 
 func TestPollAsksOnceMoreAfterTheEnd(t *testing.T) {
-	t.Parallel()
-	synctest.Test(t, func(t *testing.T) {
+	faketime.Test(t, func(t *testing.T) {
 		asked := 0
 		if !poll(time.Millisecond, func() bool {
 			if asked++; asked == 1 {
@@ -205,8 +203,7 @@ func TestPollAsksOnceMoreAfterTheEnd(t *testing.T) {
 }
 
 func TestScheduleRunsChecksThatAreAloneLast(t *testing.T) {
-	t.Parallel()
-	synctest.Test(t, func(t *testing.T) {
+	faketime.Test(t, func(t *testing.T) {
 		var mu sync.Mutex
 		running, most := 0, 0
 		var order []string
@@ -245,9 +242,8 @@ func TestScheduleRunsChecksThatAreAloneLast(t *testing.T) {
 }
 
 func TestLoadChecksRespectAtOnce(t *testing.T) {
-	t.Parallel()
 	for _, limit := range []int{0, 1, 4, atOnce} {
-		synctest.Test(t, func(t *testing.T) {
+		faketime.Test(t, func(t *testing.T) {
 			var mu sync.Mutex
 			var loads, others, mostLoads int
 			var mixed bool
@@ -367,8 +363,7 @@ func TestChecksHaveNamesClausesAndFunctions(t *testing.T) {
 }
 
 func TestNetworkChecksPassOnMemory(t *testing.T) {
-	t.Parallel()
-	synctest.Test(t, func(t *testing.T) {
+	faketime.Test(t, func(t *testing.T) {
 		newTestSuite(t, memory()).runChecks(t.Context(), networkChecks, func(r Result) {
 			if r.Outcome != Passed {
 				t.Error(r)
@@ -379,8 +374,7 @@ func TestNetworkChecksPassOnMemory(t *testing.T) {
 
 // The network checks must fail if the traffic bypasses the Network.
 func TestNetworkChecksFailWithoutTheNetwork(t *testing.T) {
-	t.Parallel()
-	synctest.Test(t, func(t *testing.T) {
+	faketime.Test(t, func(t *testing.T) {
 		store := membackend.NewStore()
 		h := memory()
 		h.Open = func(context.Context, *Network) (locker.Locker, error) { return store.Locker(), nil }

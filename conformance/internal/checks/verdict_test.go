@@ -8,10 +8,10 @@ import (
 	"sync"
 	"sync/atomic"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/locker/locker"
+	"github.com/locker/locker/internal/faketime"
 	"github.com/locker/locker/internal/servertest"
 )
 
@@ -96,7 +96,6 @@ func TestCommonProblemIsDescribedOnce(t *testing.T) {
 
 // The same assertion fails in both cases. Only the recorded times tell them apart.
 func TestTimesDecideTheClass(t *testing.T) {
-	t.Parallel()
 	for _, c := range []struct {
 		pause time.Duration
 		want  []string
@@ -108,7 +107,7 @@ func TestTimesDecideTheClass(t *testing.T) {
 	   0.150s  client 1: network cut
 	   0.300s  client 2: Acquire returns token 7, valid until 0.800s`}},
 	} {
-		synctest.Test(t, func(t *testing.T) {
+		faketime.Test(t, func(t *testing.T) {
 			s := newTestSuite(t, faultyLocker{server: always(ttlAtServer(half))}.harness(t))
 			saw(t, s.once(t.Context(), check{run: func(t *trial) {
 				holder, net := t.open()
@@ -190,11 +189,10 @@ func stalls(n int64, d time.Duration) fault {
 
 func TestSlownessIsNeverASafetyViolation(t *testing.T) {
 	servertest.Long(t)
-	t.Parallel()
 	failures := 0
 	for _, c := range allChecks() {
 		for _, every := range []int64{2, 3, 7, 31} {
-			synctest.Test(t, func(t *testing.T) {
+			faketime.Test(t, func(t *testing.T) {
 				s := newTestSuite(t, faultyLocker{}.harness(t))
 				open, slow := s.Open, stalls(every, s.TTL*6/5)
 				s.Open = func(ctx context.Context, net *Network) (locker.Locker, error) {
@@ -242,7 +240,6 @@ func needsTime(d time.Duration) faultyLocker {
 }
 
 func TestOutcomesOfSafeBackends(t *testing.T) {
-	t.Parallel()
 	twoSteps := faultyLocker{client: always(readsFirst)}
 	slowPoller := faultyLocker{
 		client:   polls(func(int) time.Duration { return time.Second }),
@@ -262,7 +259,7 @@ func TestOutcomesOfSafeBackends(t *testing.T) {
 		{"wait-bound-race", needsTime(10 * time.Millisecond), Passed, "grants"},
 		{"wait-bound-race", needsTime(time.Second), Skipped, "not exercised: 0 grants"},
 	} {
-		synctest.Test(t, func(t *testing.T) {
+		faketime.Test(t, func(t *testing.T) {
 			s := newTestSuite(t, c.backend.harness(t))
 			saw(t, s.once(t.Context(), checksNamed(t, c.check)[0]), c.want, c.text)
 		})
@@ -299,7 +296,6 @@ func TestTTLIsRaisedToWhatTheBackendGrants(t *testing.T) {
 }
 
 func TestClassesOfBrokenBackends(t *testing.T) {
-	t.Parallel()
 	for _, c := range []struct {
 		check   string
 		backend faultyLocker
@@ -314,7 +310,7 @@ func TestClassesOfBrokenBackends(t *testing.T) {
 		{"dropped-locker", faultyLocker{server: always(ttlAtServer(triple))}, Liveness},
 		{"ambiguous-release", faultyLocker{server: releasesOnce}, Hygiene},
 	} {
-		synctest.Test(t, func(t *testing.T) {
+		faketime.Test(t, func(t *testing.T) {
 			s := newTestSuite(t, c.backend.harness(t))
 			if r := s.once(t.Context(), checksNamed(t, c.check)[0]); r.Class != c.want {
 				t.Errorf("got class %q, want %v: %v", r.Class, c.want, r)
@@ -324,8 +320,7 @@ func TestClassesOfBrokenBackends(t *testing.T) {
 }
 
 func TestFatalFailureEndsWaitingGoroutines(t *testing.T) {
-	t.Parallel()
-	synctest.Test(t, func(t *testing.T) {
+	faketime.Test(t, func(t *testing.T) {
 		r := newTestSuite(t, memory()).once(t.Context(), check{run: func(t *trial) {
 			t.spawn(func() { receive(t, make(chan int), time.Hour, "never") })
 			t.Fatalf(Liveness, "the cause")

@@ -10,8 +10,9 @@ import (
 	"sync"
 	"syscall"
 	"testing"
-	"testing/synctest"
 	"time"
+
+	"github.com/locker/locker/internal/faketime"
 )
 
 // ack is a packet to which an echo does not reply.
@@ -197,8 +198,7 @@ func TestNetworkCutPassesNoByte(t *testing.T) {
 }
 
 func TestNetworkCutKeepsTheReplyToo(t *testing.T) {
-	t.Parallel()
-	synctest.Test(t, func(t *testing.T) {
+	faketime.Test(t, func(t *testing.T) {
 		e, n := new(echo), newNetwork(t)
 		c := pipe(t, n, e)
 		n.Delay(0, 50*time.Millisecond)
@@ -388,8 +388,7 @@ func TestNetworkLandIsBoundByItsContext(t *testing.T) {
 }
 
 func TestNetworkLandWaitsForNoAnswerWhereNoneComes(t *testing.T) {
-	t.Parallel()
-	synctest.Test(t, func(t *testing.T) {
+	faketime.Test(t, func(t *testing.T) {
 		e, n := new(echo), newNetwork(t)
 		mute, c := pipe(t, n, e), pipe(t, n, e)
 		n.Hold()

@@ -3,8 +3,9 @@ package faultnet
 import (
 	"net"
 	"testing"
-	"testing/synctest"
 	"time"
+
+	"github.com/locker/locker/internal/faketime"
 )
 
 func TestNetworkSwallowsTheReplyAfterTheServerHasActed(t *testing.T) {
@@ -34,8 +35,7 @@ func TestNetworkSwallowsTheReplyAfterTheServerHasActed(t *testing.T) {
 // TestNetworkSwallowsMoreThanAnAcknowledgement uses a server that acknowledges a request before it
 // acts.
 func TestNetworkSwallowsMoreThanAnAcknowledgement(t *testing.T) {
-	t.Parallel()
-	synctest.Test(t, func(t *testing.T) {
+	faketime.Test(t, func(t *testing.T) {
 		n := newNetwork(t)
 		here, server := net.Pipe()
 		c, err := n.Connect(here)

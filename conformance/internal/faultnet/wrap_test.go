@@ -6,10 +6,10 @@ import (
 	"sync"
 	"syscall"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/locker/locker"
+	"github.com/locker/locker/internal/faketime"
 )
 
 // fake is a Locker with one lock that never expires. It records the calls that reach it.
@@ -112,11 +112,9 @@ func acquireFake(t *testing.T, l locker.Locker) locker.Lease {
 }
 
 func TestWrapCutPassesNoRequest(t *testing.T) {
-	t.Parallel()
 	for name, fault := range map[string]func(*Network){"cut": func(n *Network) { n.Cut() }, "hang": (*Network).Hang} {
 		t.Run(name, func(t *testing.T) {
-			t.Parallel()
-			synctest.Test(t, func(t *testing.T) {
+			faketime.Test(t, func(t *testing.T) {
 				f, n := newFake(), newNetwork(t)
 				l := n.Wrap(f)
 				lease := acquireFake(t, l)
@@ -155,8 +153,7 @@ func TestWrapCallSurvivesABlip(t *testing.T) {
 }
 
 func TestWrapHeldAcquireLandsLateAsOneAttempt(t *testing.T) {
-	t.Parallel()
-	synctest.Test(t, func(t *testing.T) {
+	faketime.Test(t, func(t *testing.T) {
 		f, n := newFake(), newNetwork(t)
 		l := n.Wrap(f)
 		lease := acquireFake(t, l)
@@ -272,8 +269,7 @@ func TestWrapWaiterThatIsCutOffGoesOnWaiting(t *testing.T) {
 }
 
 func TestWrapStartIsThatOfTheSending(t *testing.T) {
-	t.Parallel()
-	synctest.Test(t, func(t *testing.T) {
+	faketime.Test(t, func(t *testing.T) {
 		f, n := newFake(), newNetwork(t)
 		n.Delay(60*time.Millisecond, 60*time.Millisecond)
 		l := n.Wrap(f)

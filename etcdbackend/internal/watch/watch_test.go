@@ -8,6 +8,8 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/mvccpb"
 	clientv3 "go.etcd.io/etcd/client/v3"
+
+	"github.com/locker/locker/internal/faketime"
 )
 
 // scripted is a clientv3.Watcher whose responses the test supplies.
@@ -27,7 +29,7 @@ func TestDeletion(t *testing.T) {
 	deleted := func(revision int64) clientv3.WatchResponse {
 		return clientv3.WatchResponse{Events: []*clientv3.Event{{Kv: &mvccpb.KeyValue{ModRevision: revision}}}}
 	}
-	synctest.Test(t, func(t *testing.T) {
+	faketime.Test(t, func(t *testing.T) {
 		server, wake := scripted{responses: make(chan clientv3.WatchResponse)}, NewSignal()
 		defer New(server).Deletion(t.Context(), "k", 10, wake, wake)()
 		defer close(server.responses)

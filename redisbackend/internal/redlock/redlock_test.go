@@ -2,10 +2,10 @@ package redlock
 
 import (
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/locker/locker/internal/clock"
+	"github.com/locker/locker/internal/faketime"
 )
 
 // suspended is a clock whose monotonic reading stands still.
@@ -26,7 +26,7 @@ func TestProposalCountsSuspend(t *testing.T) {
 }
 
 func TestDecidedRoundEndsSoon(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	faketime.Test(t, func(t *testing.T) {
 		rd := (&Group{servers: make([]*server, 3)}).newRound(t.Context())
 		rd.pending = 2
 		time.AfterFunc(time.Millisecond, func() { rd.inbox <- &reply{} })

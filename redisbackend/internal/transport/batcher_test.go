@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/locker/locker/internal/backend"
+	"github.com/locker/locker/internal/faketime"
 	"github.com/locker/locker/redisbackend/internal/script"
 )
 
@@ -72,7 +73,7 @@ func (s *fakeServer) answer() {
 }
 
 func TestHungBatchesDelayOthersBriefly(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	faketime.Test(t, func(t *testing.T) {
 		s := newFakeServer(t, width+2)
 		for range 400 {
 			s.call(t.Context(), script.Normal)
@@ -89,7 +90,7 @@ func TestHungBatchesDelayOthersBriefly(t *testing.T) {
 }
 
 func TestSmallBatchesWaitBesideALargeOne(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	faketime.Test(t, func(t *testing.T) {
 		s := newFakeServer(t, PoolSize)
 		s.Start(t.Context(), make([]script.Call, 3*width)...)
 		synctest.Wait()
@@ -104,7 +105,7 @@ func TestSmallBatchesWaitBesideALargeOne(t *testing.T) {
 }
 
 func TestRenewalsGoFirstAndCanceledCallsNotAtAll(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	faketime.Test(t, func(t *testing.T) {
 		s := newFakeServer(t, 1)
 		ctx, cancel := context.WithCancel(t.Context())
 		sent := s.call(ctx, script.Normal)
@@ -126,7 +127,7 @@ func TestRenewalsGoFirstAndCanceledCallsNotAtAll(t *testing.T) {
 }
 
 func TestQueueKeepsNothingAbandonedOrOld(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	faketime.Test(t, func(t *testing.T) {
 		s := newFakeServer(t, 1)
 		s.call(t.Context(), script.Normal)
 		patient := s.call(t.Context(), script.Normal)
@@ -148,7 +149,7 @@ func TestQueueKeepsNothingAbandonedOrOld(t *testing.T) {
 }
 
 func TestConnectingOutlivesTheCall(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	faketime.Test(t, func(t *testing.T) {
 		s := newFakeServer(t, PoolSize)
 		s.dial = func() error {
 			time.Sleep(3 * time.Second)
@@ -168,7 +169,7 @@ func TestConnectingOutlivesTheCall(t *testing.T) {
 }
 
 func TestSilenceDiscardsIdleConnections(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	faketime.Test(t, func(t *testing.T) {
 		s := newFakeServer(t, PoolSize)
 		for range 3 {
 			s.call(t.Context(), script.Normal)
@@ -187,7 +188,7 @@ func TestSilenceDiscardsIdleConnections(t *testing.T) {
 
 // A server at maxclients refuses further connections, while the first one works.
 func TestRefusedConnectionsAreNotRepeatedAtOnce(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	faketime.Test(t, func(t *testing.T) {
 		s := newFakeServer(t, PoolSize)
 		s.call(t.Context(), script.Normal)
 		s.dial = func() error { return errors.New("refused") }

@@ -13,7 +13,7 @@ const (
 type batchSize struct {
 	size, limit int
 	changed     time.Time     // requests sent earlier say nothing about the current size
-	slow        time.Time     // when a reply last showed that a doubled batch would queue too long
+	slow        time.Time     // when a request last showed that a doubled batch would queue too long
 	fastest     time.Duration // the quickest reply, taken as the round trip without queuing
 }
 
@@ -31,14 +31,17 @@ func (b *batchSize) adjust(sent, now time.Time, pause time.Duration, backlog boo
 		b.slow = now
 	}
 	switch {
-	case sent.Before(b.changed):
-		return
 	case queued > pause:
-		b.size = min(max(b.size/2, minBatch), b.limit)
-	case now.Sub(b.slow) > pause && backlog:
-		b.size = min(2*b.size, b.limit)
-	default:
-		return
+		b.shrink(sent, now)
+	case now.Sub(b.slow) > pause && backlog && b.size < b.limit && !sent.Before(b.changed):
+		b.size, b.changed = min(2*b.size, b.limit), now
 	}
-	b.changed = now
+}
+
+// shrink halves batches because a request took too long.
+func (b *batchSize) shrink(sent, now time.Time) {
+	b.slow = now
+	if !sent.Before(b.changed) {
+		b.size, b.changed = min(max(b.size/2, minBatch), b.limit), now
+	}
 }

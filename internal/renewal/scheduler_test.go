@@ -337,6 +337,18 @@ func TestQuickReplyOnAFullLinkDoesNotGrowBatches(t *testing.T) {
 	})
 }
 
+// A probe overtakes such batches and they are canceled, so no reply shows that they are too large.
+func TestBatchesShrinkIfOnlyProbesReturn(t *testing.T) {
+	faketime.Test(t, func(t *testing.T) {
+		f := newFleet(t, 64, func(ctx context.Context, leases []*lease) error {
+			return sleep(ctx, time.Duration(len(leases))*25*time.Millisecond)
+		})
+		f.hold(1200, "")
+		f.until(2 * ttl)
+		atMost(t, "lost", f.losses(nil), 0)
+	})
+}
+
 func TestEarliestDeadlineFirst(t *testing.T) {
 	faketime.Test(t, func(t *testing.T) {
 		var order []int

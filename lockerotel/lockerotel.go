@@ -4,26 +4,36 @@
 // # Metrics
 //
 //	locker.acquire.duration     histogram  the wait for a lock, including the local queue
+//	locker.campaign.duration    histogram  the same for Lead, which includes the time as a standby
 //	locker.renew.duration       histogram  one renewal request
+//	locker.renew.delay          histogram  how long a renewal had been due when it was sent
 //	locker.hold.duration        histogram  from the grant to the release or loss
 //	locker.compensate.duration  histogram  one compensation
 //	locker.held                 up-down    locks that are held now
 //
-// Durations are in seconds. Every metric has the attribute locker.backend. The histograms also have
+// Times are in seconds. Every metric has the attribute locker.backend. The durations also have
 // locker.outcome (ok, held, unavailable, lost, closed, canceled, timeout or error) and, after a loss,
-// locker.reason. Count losses with locker.hold.duration and the outcome "lost".
+// locker.reason. Count losses with locker.hold.duration and the outcome "lost". A wait that is
+// canceled has the outcome "canceled", and one that times out behind a holder has "held".
+//
+// If the work of Do, DoAll or Lead returns an error or panics, locker.hold.duration also has
+// locker.work (error or canceled). The outcome describes only the lock.
 //
 // # Spans
 //
-// The spans locker.acquire, locker.hold and locker.compensate are children of the caller's span.
-// A renewal gets a locker.renew span only if it fails. Spans are recorded when the operation ends, so
-// they are not parents of the work's spans. They also have locker.key and locker.token.
+// The spans locker.acquire, locker.campaign, locker.hold and locker.compensate are children of the
+// caller's span. A renewal gets a locker.renew span only if it fails. Spans are recorded when the
+// operation ends, so they are not parents of the work's spans. They also have locker.key, locker.token,
+// locker.operation (acquire, do, doall or lead) and locker.shared. Failed work marks locker.hold as an
+// error.
 package lockerotel
 
 import (
 	"cmp"
 	"context"
 	"errors"
+	"maps"
+	"slices"
 	"time"
 
 	"go.opentelemetry.io/otel"
@@ -46,6 +56,9 @@ var operations = map[locker.EventKind]string{
 	locker.EventCompensate: "locker.compensate",
 }
 
+// campaign replaces locker.acquire for Lead.
+const campaign = "locker.campaign"
+
 // Options configures [NewObserver]. The zero value uses the global providers.
 type Options struct {
 	MeterProvider  metric.MeterProvider
@@ -57,7 +70,8 @@ type Options struct {
 
 type observer struct {
 	tracer    trace.Tracer
-	durations map[locker.EventKind]metric.Float64Histogram
+	durations map[string]metric.Float64Histogram // by operation
+	delay     metric.Float64Histogram
 	held      metric.Int64UpDownCounter
 	metricKey func(string) string
 }
@@ -71,13 +85,16 @@ func NewObserver(opts Options) (locker.Observer, error) {
 	}
 	o := &observer{
 		tracer:    cmp.Or(opts.TracerProvider, otel.GetTracerProvider()).Tracer(scope),
-		durations: make(map[locker.EventKind]metric.Float64Histogram),
+		durations: make(map[string]metric.Float64Histogram),
 		held:      held,
 		metricKey: opts.MetricKey,
 	}
 	buckets := metric.WithExplicitBucketBoundaries(.001, .005, .01, .05, .1, .5, 1, 5, 15, 60, 300, 3600)
-	for kind, name := range operations {
-		if o.durations[kind], err = meter.Float64Histogram(name+".duration", metric.WithUnit("s"), buckets); err != nil {
+	if o.delay, err = meter.Float64Histogram("locker.renew.delay", metric.WithUnit("s"), buckets); err != nil {
+		return nil, err
+	}
+	for _, name := range append(slices.Collect(maps.Values(operations)), campaign) {
+		if o.durations[name], err = meter.Float64Histogram(name+".duration", metric.WithUnit("s"), buckets); err != nil {
 			return nil, err
 		}
 	}
@@ -89,17 +106,23 @@ func (o *observer) observe(ctx context.Context, e locker.Event) {
 	if !known {
 		return
 	}
+	if e.Kind == locker.EventAcquire && e.Op == locker.OpLead {
+		name = campaign
+	}
 	result := []attribute.KeyValue{attribute.String("locker.outcome", outcome(e.Err))}
 	if e.Reason != 0 {
 		result = append(result, attribute.String("locker.reason", e.Reason.String()))
 	}
-	o.recordMetrics(ctx, e, result)
+	if work := workOutcome(e); work != "" {
+		result = append(result, attribute.String("locker.work", work))
+	}
+	o.recordMetrics(ctx, name, e, result)
 	if e.Kind != locker.EventRenew || e.Err != nil {
 		o.recordSpan(ctx, name, e, result)
 	}
 }
 
-func (o *observer) recordMetrics(ctx context.Context, e locker.Event, result []attribute.KeyValue) {
+func (o *observer) recordMetrics(ctx context.Context, name string, e locker.Event, result []attribute.KeyValue) {
 	lock := []attribute.KeyValue{attribute.String("locker.backend", e.Backend)}
 	if o.metricKey != nil {
 		lock = append(lock, attribute.String("locker.key", o.metricKey(e.Key)))
@@ -109,8 +132,10 @@ func (o *observer) recordMetrics(ctx context.Context, e locker.Event, result []a
 		o.held.Add(ctx, 1, metric.WithAttributes(lock...))
 	case e.Kind == locker.EventRelease, e.Kind == locker.EventLoss:
 		o.held.Add(ctx, -1, metric.WithAttributes(lock...))
+	case e.Kind == locker.EventRenew:
+		o.delay.Record(ctx, e.Late.Seconds(), metric.WithAttributes(lock...))
 	}
-	o.durations[e.Kind].Record(ctx, e.Duration.Seconds(), metric.WithAttributes(append(lock, result...)...))
+	o.durations[name].Record(ctx, e.Duration.Seconds(), metric.WithAttributes(append(lock, result...)...))
 }
 
 func (o *observer) recordSpan(ctx context.Context, name string, e locker.Event, result []attribute.KeyValue) {
@@ -120,7 +145,12 @@ func (o *observer) recordSpan(ctx context.Context, name string, e locker.Event, 
 		attribute.String("locker.backend", e.Backend),
 		attribute.String("locker.key", e.Key),
 		attribute.Int64("locker.token", int64(e.Token)),
+		attribute.String("locker.operation", e.Op.String()),
+		attribute.Bool("locker.shared", e.Shared),
 	)
+	if workOutcome(e) == "error" {
+		span.SetStatus(codes.Error, e.Work.Error())
+	}
 	switch outcome(e.Err) {
 	case "ok", "held", "closed", "canceled": // contention and shutdown are not failures
 	default:
@@ -129,10 +159,23 @@ func (o *observer) recordSpan(ctx context.Context, name string, e locker.Event, 
 	span.End(trace.WithTimestamp(end))
 }
 
+// workOutcome returns "" unless e ends a hold whose work did not succeed.
+func workOutcome(e locker.Event) string {
+	switch {
+	case e.Work == nil, e.Kind == locker.EventCompensate:
+		return ""
+	case errors.Is(e.Work, context.Canceled):
+		return "canceled"
+	}
+	return "error"
+}
+
 func outcome(err error) string {
 	switch {
 	case err == nil:
 		return "ok"
+	case errors.Is(err, context.Canceled): // a canceled wait may also match ErrHeld
+		return "canceled"
 	case errors.Is(err, locker.ErrHeld):
 		return "held"
 	case errors.Is(err, locker.ErrUnavailable):
@@ -141,8 +184,6 @@ func outcome(err error) string {
 		return "lost"
 	case errors.Is(err, locker.ErrClosed):
 		return "closed"
-	case errors.Is(err, context.Canceled):
-		return "canceled"
 	case errors.Is(err, context.DeadlineExceeded):
 		return "timeout"
 	}

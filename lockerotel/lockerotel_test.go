@@ -7,7 +7,6 @@ import (
 	"path"
 	"slices"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"go.opentelemetry.io/otel/attribute"
@@ -17,6 +16,7 @@ import (
 	"go.opentelemetry.io/otel/sdk/trace/tracetest"
 
 	"github.com/locker/locker"
+	"github.com/locker/locker/internal/faketime"
 	"github.com/locker/locker/lockerotel"
 	"github.com/locker/locker/membackend"
 )
@@ -28,7 +28,7 @@ func loseLock(ctx context.Context, t *testing.T, opts lockerotel.Options) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	synctest.Test(t, func(t *testing.T) {
+	faketime.Test(t, func(t *testing.T) {
 		store := membackend.NewStore()
 		client, err := locker.New(store.Locker(), locker.WithObserver(observer), locker.WithNoWait())
 		if err != nil {
@@ -47,11 +47,16 @@ func loseLock(ctx context.Context, t *testing.T, opts lockerotel.Options) {
 	})
 }
 
-func metrics(t *testing.T, metricKey func(string) string) (lines []string) {
+func metrics(t *testing.T, metricKey func(string) string) []string {
 	t.Helper()
 	reader := metric.NewManualReader()
 	provider := metric.NewMeterProvider(metric.WithReader(reader))
 	loseLock(t.Context(), t, lockerotel.Options{MeterProvider: provider, MetricKey: metricKey})
+	return collect(t, reader)
+}
+
+func collect(t *testing.T, reader metric.Reader) (lines []string) {
+	t.Helper()
 	var data metricdata.ResourceMetrics
 	if err := reader.Collect(t.Context(), &data); err != nil {
 		t.Fatal(err)
@@ -82,10 +87,24 @@ func TestMetrics(t *testing.T) {
 		"locker.compensate.duration locker.backend=memory,locker.outcome=ok,locker.reason=taken 0",
 		"locker.held locker.backend=memory 0",
 		"locker.hold.duration locker.backend=memory,locker.outcome=lost,locker.reason=taken 6",
+		"locker.renew.delay locker.backend=memory 0",
 		"locker.renew.duration locker.backend=memory,locker.outcome=ok 0",
 	}
 	if got := metrics(t, nil); !slices.Equal(got, want) {
 		t.Errorf("got %q\nwant %q", got, want)
+	}
+}
+
+func TestRenewalDelay(t *testing.T) {
+	reader := metric.NewManualReader()
+	observer, err := lockerotel.NewObserver(lockerotel.Options{MeterProvider: metric.NewMeterProvider(metric.WithReader(reader))})
+	if err != nil {
+		t.Fatal(err)
+	}
+	observer(t.Context(), locker.Event{Kind: locker.EventRenew, Backend: "memory", Late: 2 * time.Second})
+	const want = "locker.renew.delay locker.backend=memory 2"
+	if got := collect(t, reader); !slices.Contains(got, want) {
+		t.Errorf("got %q, want it to contain %q", got, want)
 	}
 }
 
@@ -116,5 +135,45 @@ func TestSpans(t *testing.T) {
 	want := []string{"locker.acquire 0s Unset", "locker.acquire 0s Unset", "locker.hold 6s Error", "locker.compensate 0s Unset"}
 	if !slices.Equal(got, want) {
 		t.Errorf("got %q\nwant %q", got, want)
+	}
+}
+
+func TestStandbyCanceledWaitAndFailedWork(t *testing.T) {
+	reader, exporter := metric.NewManualReader(), tracetest.NewInMemoryExporter()
+	observer, err := lockerotel.NewObserver(lockerotel.Options{
+		MeterProvider:  metric.NewMeterProvider(metric.WithReader(reader)),
+		TracerProvider: trace.NewTracerProvider(trace.WithSyncer(exporter)),
+	})
+	if err != nil {
+		t.Fatal(err)
+	}
+	faketime.Test(t, func(t *testing.T) {
+		backend := membackend.New()
+		client, err := locker.New(backend, locker.WithObserver(observer))
+		if err != nil {
+			t.Fatal(err)
+		}
+		defer client.Close()
+		if _, err := backend.Acquire(t.Context(), locker.Request{Key: "k", ID: "other", TTL: time.Minute}); err != nil {
+			t.Fatal(err)
+		}
+		fail := func(context.Context, *locker.Lock) error { return errors.New("failed") }
+		ctx, cancel := context.WithCancel(t.Context())
+		time.AfterFunc(time.Second, cancel)
+		_ = client.Do(ctx, "k", fail)
+		_ = client.Lead(t.Context(), "k", fail)
+	})
+	want := []string{
+		"locker.acquire.duration locker.backend=memory,locker.outcome=canceled 1",
+		"locker.campaign.duration locker.backend=memory,locker.outcome=ok 59",
+		"locker.held locker.backend=memory 0",
+		"locker.hold.duration locker.backend=memory,locker.outcome=ok,locker.work=error 0",
+	}
+	if got := collect(t, reader); !slices.Equal(got, want) {
+		t.Errorf("got %q\nwant %q", got, want)
+	}
+	hold := exporter.GetSpans()[2]
+	if hold.Status.Description != "failed" || !slices.Contains(hold.Attributes, attribute.String("locker.operation", "lead")) {
+		t.Errorf("got the span %+v, want a failed term of Lead", hold)
 	}
 }

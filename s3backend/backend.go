@@ -1,0 +1,101 @@
+package s3backend
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"io/fs"
+	"log/slog"
+	"strings"
+	"time"
+
+	"github.com/aws/aws-sdk-go-v2/service/s3"
+
+	"github.com/locker/locker"
+	"github.com/locker/locker/casbackend"
+)
+
+const (
+	scheme      = "s3"
+	openTimeout = 10 * time.Second
+	// gracePeriod is short, because HTTP/1 has no ping: only a cancellation frees the slot of a
+	// request on a dead connection.
+	gracePeriod = 2 * time.Second
+)
+
+// Options configures a Backend. The zero value is valid. Fields may be added.
+type Options struct {
+	// Prefix is the directory in the bucket under which the Backend creates "locks/". Only users of
+	// the same bucket and prefix exclude each other.
+	Prefix string
+	// PollInterval is the longest pause between a waiter's reads. The default is 1 s.
+	PollInterval time.Duration
+	// ClockSkew is the greatest difference between the clocks of the servers, including any proxy
+	// that sets the Date header. An abandoned lock is held that much longer. The default is 1 s.
+	ClockSkew time.Duration
+	// Cleanup deletes the objects of keys that have been free for ten minutes. Set it only if the
+	// server checks If-Match and deletes in one atomic step. Otherwise it can delete a held lock.
+	Cleanup bool
+	// Logger receives a warning if unused objects cannot be deleted. It may be nil.
+	Logger *slog.Logger
+}
+
+// Backend is a [casbackend.Backend] on a bucket. It is also a [locker.Reviewer].
+type Backend struct {
+	*casbackend.Backend
+	store *store
+}
+
+// New returns a Backend on the bucket. It fails unless the server rejects a stale write.
+//
+// The Backend turns off the client's retries for its own requests. It sends at most 24 at a time,
+// and does not close the client's connections.
+func New(ctx context.Context, client *s3.Client, bucket string, opts Options) (*Backend, error) {
+	return newBackend(ctx, client, bucket, opts, func() {})
+}
+
+func newBackend(ctx context.Context, client *s3.Client, bucket string, opts Options, closeIdle func()) (*Backend, error) {
+	s := &store{
+		client:    client,
+		bucket:    bucket,
+		dir:       strings.TrimPrefix(strings.Trim(opts.Prefix, "/")+"/locks/", "/"),
+		skew:      cmp.Or(opts.ClockSkew, time.Second),
+		cleanup:   opts.Cleanup,
+		limiter:   casbackend.NewLimiter(gracePeriod, closeIdle),
+		closeIdle: closeIdle,
+	}
+	var err error
+	switch {
+	case client == nil:
+		err = errors.New("the client is nil")
+	case bucket == "":
+		err = errors.New("the bucket name is empty")
+	case !validDir(s.dir):
+		err = errors.New(`invalid prefix: it must be at most 900 bytes of UTF-8, and no element may be empty, "." or ".."`)
+	case opts.ClockSkew < 0 || opts.ClockSkew > time.Hour:
+		err = fmt.Errorf("invalid clock skew %v: it must be positive and at most 1h", opts.ClockSkew)
+	default:
+		err = s.probe(ctx)
+	}
+	if errors.Is(err, context.DeadlineExceeded) {
+		err = unavailable(err)
+	}
+	if err != nil {
+		_ = s.Close() // cannot fail
+		return nil, &locker.Error{Op: "open", Backend: scheme, Err: err}
+	}
+	cas, err := casbackend.New(ctx, s, casbackend.Options{
+		Name:         scheme,
+		PollInterval: cmp.Or(opts.PollInterval, time.Second),
+		Fencing:      locker.FencingCrash,
+		Logger:       opts.Logger,
+	})
+	if err != nil {
+		return nil, errors.Join(err, s.Close())
+	}
+	return &Backend{Backend: cas, store: s}, nil
+}
+
+// validDir rejects names that gateways and proxies would rewrite, or that leave no room for a hash.
+func validDir(dir string) bool { return fs.ValidPath(dir+"name") && len(dir) <= 900+len("/locks/") }

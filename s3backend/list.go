@@ -1,0 +1,103 @@
+package s3backend
+
+import (
+	"context"
+	"crypto/sha256"
+	"math/rand/v2"
+	"slices"
+	"strconv"
+	"time"
+
+	"github.com/aws/aws-sdk-go-v2/aws"
+	awsmiddleware "github.com/aws/aws-sdk-go-v2/aws/middleware"
+	"github.com/aws/aws-sdk-go-v2/service/s3"
+	"github.com/aws/aws-sdk-go-v2/service/s3/types"
+	"golang.org/x/sync/errgroup"
+
+	"github.com/locker/locker/casbackend"
+)
+
+// A listing does not include the records, so each object takes a request of its own.
+const (
+	cleanupBatch  = 32
+	parallelReads = 8
+)
+
+// List uses the name of a page's last object as the cursor.
+func (s *store) List(ctx context.Context, cursor string) ([]casbackend.Entry, string, error) {
+	page, err := s.list(ctx, cursor)
+	if err != nil {
+		return nil, "", err
+	}
+	entries, err := s.readAll(ctx, slices.DeleteFunc(page.objects, func(o types.Object) bool {
+		return o.Size != nil && isReleased(*o.Size)
+	}))
+	return entries, page.next, err
+}
+
+// Expired examines a random sample of the old objects, so that job records, which stay forever,
+// cannot hide the others.
+func (s *store) Expired(ctx context.Context, age time.Duration) ([]casbackend.Entry, error) {
+	if !s.cleanup {
+		return nil, nil
+	}
+	page, err := s.list(ctx, "")
+	if err != nil {
+		return nil, err
+	}
+	if page.next != "" {
+		later, err := s.list(ctx, max(page.next, s.name(strconv.Itoa(rand.Int()))))
+		if err != nil {
+			return nil, err
+		}
+		page.objects = append(page.objects, later.objects...)
+	}
+	old := slices.DeleteFunc(page.objects, func(o types.Object) bool { return page.now.Sub(aws.ToTime(o.LastModified)) <= age })
+	rand.Shuffle(len(old), func(i, j int) { old[i], old[j] = old[j], old[i] })
+	entries, err := s.readAll(ctx, old[:min(len(old), cleanupBatch)])
+	return slices.DeleteFunc(entries, func(e casbackend.Entry) bool { return e.Now.Sub(e.Written) <= e.TTL+age }), err
+}
+
+type listing struct {
+	objects []types.Object // of keys only
+	next    string
+	now     time.Time
+}
+
+func (s *store) list(ctx context.Context, after string) (page listing, _ error) {
+	in := &s3.ListObjectsV2Input{Bucket: &s.bucket, Prefix: &s.dir}
+	if after != "" {
+		in.StartAfter = &after
+	}
+	out, err := casbackend.Send(ctx, s.limiter, false, func(ctx context.Context) (*s3.ListObjectsV2Output, error) {
+		return s.client.ListObjectsV2(ctx, in, once)
+	})
+	if err != nil {
+		return page, s.explain(err)
+	}
+	if n := len(out.Contents); n > 0 && aws.ToBool(out.IsTruncated) {
+		page.next = aws.ToString(out.Contents[n-1].Key)
+	}
+	page.now, _ = awsmiddleware.GetServerTime(out.ResultMetadata)
+	page.objects = slices.DeleteFunc(out.Contents, func(o types.Object) bool {
+		return len(aws.ToString(o.Key)) != len(s.dir)+2*sha256.Size
+	})
+	return page, nil
+}
+
+// readAll omits objects that have been deleted since they were listed.
+func (s *store) readAll(ctx context.Context, objects []types.Object) ([]casbackend.Entry, error) {
+	entries := make([]casbackend.Entry, len(objects))
+	reads, ctx := errgroup.WithContext(ctx)
+	reads.SetLimit(parallelReads)
+	for i, o := range objects {
+		reads.Go(func() (err error) {
+			entries[i], err = s.read(ctx, *o.Key)
+			return err
+		})
+	}
+	if err := reads.Wait(); err != nil {
+		return nil, err
+	}
+	return slices.DeleteFunc(entries, func(e casbackend.Entry) bool { return e.Version == "" }), nil
+}

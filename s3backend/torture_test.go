@@ -1,0 +1,48 @@
+//go:build linux
+
+package s3backend_test
+
+import (
+	"encoding/json"
+	"flag"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"testing"
+	"time"
+
+	"github.com/locker/locker/internal/servertest"
+)
+
+var tortureTime = flag.Duration("torture", 15*time.Second, "duration of TestTorture")
+
+// TestTorture builds the torture command in a workspace with this module, and runs it on versitygw.
+func TestTorture(t *testing.T) {
+	servertest.Long(t)
+	if _, err := exec.LookPath("versitygw"); err != nil {
+		servertest.Skip(t, "s3", err.Error())
+	}
+	root, err := filepath.Abs("..")
+	if err != nil {
+		t.Fatal(err)
+	}
+	module, dir := filepath.Join(root, "s3backend"), t.TempDir()
+	overlay, _ := json.Marshal(map[string]map[string]string{"Replace": {
+		filepath.Join(root, "torture", "s3.go"): filepath.Join(module, "testdata", "torture.go"),
+	}})
+	if err := os.WriteFile(filepath.Join(dir, "overlay.json"), overlay, 0o600); err != nil {
+		t.Fatal(err)
+	}
+	for _, args := range [][]string{
+		{"go", "work", "init", root, module},
+		{"go", "build", "-race", "-overlay", "overlay.json", "-o", "torture", "github.com/locker/locker/torture"},
+		{"./torture", "-backend", "s3", "-time", tortureTime.String()},
+	} {
+		cmd := exec.CommandContext(t.Context(), args[0], args[1:]...)
+		cmd.Dir, cmd.Env = dir, append(os.Environ(), "GOWORK="+filepath.Join(dir, "go.work"), "GOFLAGS=-buildvcs=false")
+		cmd.Stdout, cmd.Stderr = t.Output(), t.Output()
+		if err := cmd.Run(); err != nil {
+			t.Fatalf("%s: %v", cmd, err)
+		}
+	}
+}

@@ -47,7 +47,7 @@ func (b *Backend) ExtendBatch(ctx context.Context, leases []locker.Lease) []lock
 				if versions != nil {
 					lease.State = lastWrite{} // the record has probably changed, so read it first
 				}
-				result.Err = b.call(ctx, "extend", lease.Key, func(ctx context.Context) error {
+				result.Err = b.call(context.WithValue(ctx, renewalKey{}, true), "extend", lease.Key, func(ctx context.Context) error {
 					return b.overwrite(ctx, lease, func(ctx context.Context, old Version) error {
 						return b.grant(ctx, &result.Lease, old)
 					})

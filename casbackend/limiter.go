@@ -10,17 +10,55 @@ import (
 
 // Limiter bounds the requests of a Store whose client has no such bound, as is usual with HTTP.
 // It has 16 slots for updates of existing records, including the reads of a renewal or release, and 8
-// for all other requests. So polls and clean-up cannot delay a renewal, but grants and releases can.
-// See [Send].
+// for all other requests. Polls and clean-up cannot delay a renewal, and at most 16 grants and
+// releases are ahead of it. See [Send].
 type Limiter struct {
-	updates, others chan struct{}
+	updates, others slots
+	admitted        slots // taken before updates, except by renewals
 	grace           time.Duration
 	closeIdle       func()
 	gate            *backend.Gate
 }
 
-// holderKey marks the context of a renewal or release.
-type holderKey struct{}
+const updateSlots, otherSlots = 16, 8
+
+type (
+	holderKey  struct{} // marks the context of a read for a renewal or release
+	renewalKey struct{} // marks the context of a renewal
+)
+
+// slots is a semaphore that serves its waiters in order.
+type slots chan struct{}
+
+// take takes one slot of each semaphore in turn, or none if ctx ends first.
+func take(ctx context.Context, path []slots) error {
+	for i, s := range path {
+		select {
+		case s <- struct{}{}:
+		case <-ctx.Done():
+			giveBack(path[:i])
+			return ctx.Err()
+		}
+	}
+	return nil
+}
+
+func giveBack(path []slots) {
+	for _, s := range path {
+		<-s
+	}
+}
+
+// path returns the semaphores that a request must pass.
+func (l *Limiter) path(ctx context.Context, update bool) []slots {
+	switch {
+	case ctx.Value(renewalKey{}) != nil:
+		return []slots{l.updates}
+	case update || ctx.Value(holderKey{}) != nil:
+		return []slots{l.admitted, l.updates}
+	}
+	return []slots{l.others}
+}
 
 // NewLimiter returns a Limiter that lets a request run for grace after its caller has given up.
 // Canceling it at once would cost a connection, and make room for more load on a stalled server.
@@ -31,7 +69,10 @@ func NewLimiter(grace time.Duration, closeIdle func()) *Limiter {
 	if closeIdle == nil {
 		closeIdle = func() {}
 	}
-	return &Limiter{make(chan struct{}, 16), make(chan struct{}, 8), grace, closeIdle, backend.NewGate()}
+	return &Limiter{
+		updates: make(slots, updateSlots), admitted: make(slots, updateSlots), others: make(slots, otherSlots),
+		grace: grace, closeIdle: closeIdle, gate: backend.NewGate(),
+	}
 }
 
 // Close cancels the requests in flight and waits for them. Later requests fail.
@@ -47,14 +88,9 @@ func (l *Limiter) Close() {
 // Request must read the whole reply before it returns. It can outlive Send, so it must share no
 // variables with the caller. Do not use Send for watches.
 func Send[T any](ctx context.Context, l *Limiter, update bool, request func(context.Context) (T, error)) (none T, _ error) {
-	slots := l.others
-	if update || ctx.Value(holderKey{}) != nil {
-		slots = l.updates
-	}
-	select {
-	case slots <- struct{}{}:
-	case <-ctx.Done():
-		return none, backend.Refused(ctx.Err())
+	path := l.path(ctx, update)
+	if err := take(ctx, path); err != nil {
+		return none, backend.Refused(err)
 	}
 	detached, leave, err := l.gate.Enter(context.WithoutCancel(ctx))
 	if err == nil && ctx.Err() != nil {
@@ -62,7 +98,7 @@ func Send[T any](ctx context.Context, l *Limiter, update bool, request func(cont
 		err = ctx.Err()
 	}
 	if err != nil {
-		<-slots
+		giveBack(path)
 		return none, backend.Refused(err)
 	}
 	detached, cancel := context.WithTimeout(detached, attemptTimeout)
@@ -75,7 +111,7 @@ func Send[T any](ctx context.Context, l *Limiter, update bool, request func(cont
 			l.closeIdle()
 			err = errTimeout
 		}
-		<-slots
+		giveBack(path)
 		close(done)
 	}()
 	select {

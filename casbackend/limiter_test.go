@@ -2,7 +2,10 @@ package casbackend_test
 
 import (
 	"context"
+	"crypto/rand"
 	"errors"
+	"strconv"
+	"sync"
 	"sync/atomic"
 	"testing"
 	"testing/synctest"
@@ -94,6 +97,63 @@ func TestRenewalDoesNotQueueBehindReads(t *testing.T) {
 		for range 2 { // the second has an old version, as after a lost reply, and has to read
 			if _, err := b.Extend(t.Context(), lease); err != nil || time.Since(start) > 0 {
 				t.Errorf("Extend = %v after %v, want success at once", err, time.Since(start))
+			}
+		}
+	})
+}
+
+// slowStore is a limitedStore whose writes take a while.
+type slowStore struct{ limitedStore }
+
+const slowWrite = 100 * time.Millisecond
+
+func (s slowStore) Put(ctx context.Context, key string, old casbackend.Version, rec casbackend.Record) (casbackend.Version, error) {
+	return casbackend.Send(ctx, s.limiter, old != "", func(ctx context.Context) (casbackend.Version, error) {
+		time.Sleep(slowWrite)
+		return s.mapStore.Put(ctx, key, old, rec)
+	})
+}
+
+func TestRenewalDoesNotQueueBehindWrites(t *testing.T) {
+	faketime.Test(t, func(t *testing.T) {
+		var s stalledServer
+		store := slowStore{limitedStore{&mapStore{entries: map[string]casbackend.Entry{}}, s.limiter(t, time.Hour)}}
+		b, err := casbackend.New(t.Context(), store, casbackend.Options{})
+		if err != nil {
+			t.Fatal(err)
+		}
+		defer b.Close()
+		leases := make([]locker.Lease, 1+20*16)
+		acquire := func(i int) (err error) {
+			leases[i], err = b.Acquire(t.Context(), locker.Request{Key: strconv.Itoa(i), ID: rand.Text(), TTL: time.Hour})
+			return err
+		}
+		release := func(i int) error { return b.Release(t.Context(), leases[i]) }
+		for i := range leases {
+			if err := acquire(i); err != nil {
+				t.Fatal(err)
+			}
+		}
+		for _, burst := range []struct {
+			name string
+			call func(int) error
+		}{{"releases", release}, {"grants", acquire}} {
+			var calls sync.WaitGroup
+			for i := 1; i < len(leases); i++ {
+				calls.Go(func() {
+					if err := burst.call(i); err != nil {
+						t.Error(err)
+					}
+				})
+			}
+			synctest.Wait()
+			start := time.Now()
+			if leases[0], err = b.Extend(t.Context(), leases[0]); err != nil || time.Since(start) > 2*slowWrite {
+				t.Errorf("Extend during %s = %v after %v, want success within two writes", burst.name, err, time.Since(start))
+			}
+			calls.Wait()
+			if took := time.Since(start); took > 21*slowWrite {
+				t.Errorf("the %s took %v, want all 16 slots in use", burst.name, took)
 			}
 		}
 	})

@@ -14,6 +14,7 @@ type batchSize struct {
 	size, limit int
 	changed     time.Time     // requests sent earlier say nothing about the current size
 	slow        time.Time     // when a request last showed that a doubled batch would queue too long
+	lastFull    time.Time     // when a full batch last got a reply
 	fastest     time.Duration // the quickest reply, taken as the round trip without queuing
 }
 
@@ -21,27 +22,38 @@ func newBatchSize(limit int) batchSize {
 	return batchSize{size: min(firstBatch, limit), limit: limit, fastest: time.Hour}
 }
 
-// adjust shrinks batches if a request queued for more than a pause. It doubles them if the server has
-// been quick for a whole pause, and yet entries were left waiting. One quick reply says little: even
-// a full link lets some requests through early.
-func (b *batchSize) adjust(sent, now time.Time, pause time.Duration, backlog bool) {
+// replied learns from the reply to a request of n entries. It shrinks batches if the request queued
+// for more than a pause. It doubles them if the server has been quick for a whole pause, and yet a
+// full batch left entries waiting. One quick reply says little: even a full link lets some requests
+// through early.
+func (b *batchSize) replied(n int, sent, now time.Time, pause time.Duration, backlog bool) {
+	full := n >= b.size
+	if full {
+		b.lastFull = now
+	}
 	b.fastest = min(b.fastest, now.Sub(sent))
 	queued := now.Sub(sent) - b.fastest
 	if queued >= pause/2 {
 		b.slow = now
 	}
 	switch {
+	case sent.Before(b.changed):
 	case queued > pause:
-		b.shrink(sent, now)
-	case now.Sub(b.slow) > pause && backlog && b.size < b.limit && !sent.Before(b.changed):
+		b.halve(now)
+	case full && backlog && b.size < b.limit && now.Sub(b.slow) > pause:
 		b.size, b.changed = min(2*b.size, b.limit), now
 	}
 }
 
-// shrink halves batches because a request took too long.
-func (b *batchSize) shrink(sent, now time.Time) {
-	b.slow = now
-	if !sent.Before(b.changed) {
-		b.size, b.changed = min(max(b.size/2, minBatch), b.limit), now
+// overtaken learns from a request of n entries that is canceled because a later one got a reply. If
+// no full batch gets a reply, the size is the likely cause, and the next batch would be canceled too.
+func (b *batchSize) overtaken(n int, sent, now time.Time, pause time.Duration) {
+	if n >= b.size && !sent.Before(b.changed) && now.Sub(b.lastFull) > 2*pause {
+		b.halve(now)
 	}
+}
+
+func (b *batchSize) halve(now time.Time) {
+	b.size = min(max(b.size/2, minBatch), b.limit)
+	b.changed, b.slow = now, now
 }

@@ -15,7 +15,7 @@
 //
 //   - Ready entries are sent earliest deadline first, with a fixed number of requests in flight.
 //   - Batches grow only while entries wait for a quick server, and shrink when they queue at it or
-//     are overtaken.
+//     only smaller requests get replies.
 //   - Retries may fill half of those places, and draw on a budget that only replies refill.
 //   - A shard that is full or out of budget, and gets no reply, sends one probe at a time.
 //   - A request is canceled to make room only if a later one has overtaken it, or for a probe. Its

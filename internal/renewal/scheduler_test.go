@@ -349,6 +349,22 @@ func TestBatchesShrinkIfOnlyProbesReturn(t *testing.T) {
 	})
 }
 
+// One member behind a load balancer is frozen. Smaller batches would only lower the throughput.
+func TestHungRequestsDoNotShrinkBatches(t *testing.T) {
+	faketime.Test(t, func(t *testing.T) {
+		var requests atomic.Int32
+		f := newFleet(t, 64, func(ctx context.Context, _ []*lease) error {
+			if requests.Add(1)%4 == 0 {
+				return sleep(ctx, time.Hour)
+			}
+			return sleep(ctx, time.Millisecond)
+		})
+		f.hold(5000, "")
+		f.until(2 * ttl)
+		atMost(t, "lost", f.losses(nil), 500) // a few batches can hang on every attempt
+	})
+}
+
 func TestEarliestDeadlineFirst(t *testing.T) {
 	faketime.Test(t, func(t *testing.T) {
 		var order []int

@@ -79,15 +79,14 @@ func (sh *shard[T]) working(r *Request[T], pause time.Duration, now time.Time) b
 	return now.Sub(sh.lastReply) < pause && !r.sent.Before(sh.overtakenBefore)
 }
 
-// cancelOvertaken cancels the requests that have been overtaken and were sent a pause ago. It also
-// shrinks batches: a request that is slow because of its size would be overtaken again.
+// cancelOvertaken cancels the requests that have been overtaken and were sent a pause ago.
 func (sh *shard[T]) cancelOvertaken(pause time.Duration, now time.Time) {
 	for _, r := range sh.running {
 		if !r.sent.Before(sh.overtakenBefore) || now.Sub(r.sent) < pause {
 			break
 		}
 		r.cancel()
-		sh.batch.shrink(r.sent, now)
+		sh.batch.overtaken(len(r.entries), r.sent, now, pause)
 	}
 }
 
@@ -118,8 +117,7 @@ func (sh *shard[T]) finish(r *Request[T], replied bool, now time.Time) {
 	sh.budget = min(sh.budget+retriesPerReply, retryBudget)
 	sh.latency = max(min(took, r.longest), sh.latency*7/8)
 	next := sh.first()
-	full := len(r.entries) >= sh.batch.size // a quick reply to a probe is no reason for larger batches
-	sh.batch.adjust(r.sent, now, r.pause, full && next != nil && now.Sub(next.due) > r.pause/4)
+	sh.batch.replied(len(r.entries), r.sent, now, r.pause, next != nil && now.Sub(next.due) > r.pause/4)
 	// Replies often arrive slightly out of order. Only a request that has already taken twice as
 	// long as this one counts as overtaken.
 	if passed := r.sent.Add(-took); passed.After(sh.overtakenBefore) {

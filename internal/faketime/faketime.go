@@ -14,7 +14,8 @@ import (
 // races on one processor.
 func Test(t *testing.T, f func(*testing.T)) {
 	t.Helper()
-	t.Setenv("GOMAXPROCS", "1") // Panics in a parallel test, which could restore the limit under another one.
+	// Setenv panics in a parallel test. Such a test could restore GOMAXPROCS while another bubble runs.
+	t.Setenv("GOMAXPROCS", "1")
 	defer runtime.GOMAXPROCS(runtime.GOMAXPROCS(1))
 	synctest.Test(t, f)
 }

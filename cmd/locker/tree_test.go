@@ -11,6 +11,8 @@ import (
 	"testing"
 	"time"
 
+	"golang.org/x/sys/unix"
+
 	"github.com/locker/locker/internal/servertest"
 )
 
@@ -217,6 +219,10 @@ func TestNestedRunGetsOneSignal(t *testing.T) {
 	guarded(t, inner)
 	signalTo(t, inner, syscall.SIGSTOP) // separates the outer run's signals from the inner run's
 	stopped(t, strconv.Itoa(inner), true)
+	// The inner run drops the outer job's mark while it starts its watchdog, and can be stopped then.
+	if err := unix.Prlimit(inner, unix.RLIMIT_LOCKS, &unix.Rlimit{}, nil); err != nil {
+		t.Fatal(err)
+	}
 	signalTo(t, s.Process.Pid, syscall.SIGTERM)
 	time.Sleep(300 * time.Millisecond)
 	if _, err := os.Stat(step.path + ".signals"); err == nil {

@@ -46,8 +46,9 @@ func markOf(pid int) mark {
 	return mark(limit.Cur)
 }
 
-// startsOtherJob reports whether parent supervises child as part of a job of its own.
-func startsOtherJob(parent, child int) bool {
-	outer, inner := markOf(parent), markOf(child)
-	return outer != 0 && inner != 0 && inner != outer
+// startsOtherJob reports whether parent, a process of m's job, supervises child as part of a job of
+// its own. The parent has no mark while it starts its watchdog.
+func (m mark) startsOtherJob(parent, child int) bool {
+	inner := markOf(child)
+	return inner != 0 && inner != m && inner != markOf(parent)
 }

@@ -12,9 +12,9 @@ func hasChildren() bool                  { return false }
 func canListProcesses() bool             { return false }
 func listProcesses() []process           { return nil }
 func readProcess(int) (process, bool)    { return process{}, false }
-func startsOtherJob(_, _ int) bool       { return false }
 
 type mark uint64
 
-func newMark() mark                  { return 0 }
-func (mark) apply() (restore func()) { return func() {} }
+func newMark() mark                       { return 0 }
+func (mark) apply() (restore func())      { return func() {} }
+func (mark) startsOtherJob(_, _ int) bool { return false }

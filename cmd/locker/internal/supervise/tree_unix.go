@@ -75,7 +75,7 @@ func (t *tree) members() (found []process) {
 	for i := 0; i < len(found); i++ {
 		parent := found[i]
 		for _, p := range children[parent.pid] {
-			p.nested = parent.nested || startsOtherJob(parent.pid, p.pid)
+			p.nested = parent.nested || t.mark.startsOtherJob(parent.pid, p.pid)
 			found = append(found, p)
 		}
 		delete(children, parent.pid)

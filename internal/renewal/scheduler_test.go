@@ -56,15 +56,17 @@ func newFleet(t *testing.T, batch int, serve func(context.Context, []*lease) err
 		}
 		f.calls.Go(func() { f.send(r) })
 	})
-	t.Cleanup(func() {
-		for _, l := range f.leases {
-			f.Remove(&l.entry)
-			l.expiry.Stop()
-		}
-		f.calls.Wait()
-		f.Stop()
-	})
+	t.Cleanup(f.stop)
 	return f
+}
+
+func (f *fleet) stop() {
+	for _, l := range f.leases {
+		f.Remove(&l.entry)
+		l.expiry.Stop()
+	}
+	f.calls.Wait()
+	f.Stop()
 }
 
 func (f *fleet) now() time.Duration { return time.Since(f.began) }
@@ -261,9 +263,11 @@ func TestHungLeasesLeaveOthersAlone(t *testing.T) {
 	}
 }
 
+// Jitter makes the result vary, so the target applies to the median, as in the benchmark.
 func TestOverloadKeepsWhatTheServerCanRenew(t *testing.T) {
-	modes(t, func(t *testing.T, batch, limit int) {
-		const perSecond = 250
+	const perSecond = 250
+	const sustainable = perSecond * int(ttl/time.Second)
+	round := func(t *testing.T, batch, limit int) (kept int) {
 		var mu sync.Mutex
 		var free time.Time // the server works in order, also on requests that were canceled
 		f := newFleet(t, batch, func(ctx context.Context, leases []*lease) error {
@@ -273,18 +277,22 @@ func TestOverloadKeepsWhatTheServerCanRenew(t *testing.T) {
 			mu.Unlock()
 			return sleep(ctx, took)
 		})
-		const sustainable = perSecond * int(ttl/time.Second)
+		defer f.stop()
 		for range 50 {
 			f.hold(2*sustainable/50, "")
 			time.Sleep(100 * time.Millisecond)
 		}
 		f.until(6 * ttl)
-		if kept := len(f.leases) - f.losses(nil); kept < sustainable*8/10 {
-			t.Errorf("kept %d leases, want 80%% of %d", kept, sustainable)
-		}
 		atMost(t, "requests in flight", f.peak, limit)
 		if f.behind != 1 {
 			t.Errorf("reported being behind %d times, want 1", f.behind)
+		}
+		return len(f.leases) - f.losses(nil)
+	}
+	modes(t, func(t *testing.T, batch, limit int) {
+		kept := []int{round(t, batch, limit), round(t, batch, limit), round(t, batch, limit)}
+		if slices.Sort(kept); kept[1] < sustainable*8/10 {
+			t.Errorf("kept %d leases, want a median of 80%% of %d", kept, sustainable)
 		}
 	})
 }

@@ -8,6 +8,8 @@
 NESTED := bench containers examples/recipes lockerotel s3backend
 # Code in nested modules is linted from this commit on.
 RELEASE := 2eec176
+# Without optimization and debug information, large servers and other platforms compile sooner.
+UNOPTIMIZED := -gcflags='all=-N -l -dwarf=false'
 
 # What a test may not skip (see internal/servertest).
 export LOCKER_TEST_REQUIRE ?= redis,etcd,postgres,mariadb,kubernetes,s3
@@ -45,10 +47,15 @@ test: setup ## run the quick tests, with the race detector, on real servers
 
 test-all: test-long torture test-containers ## run every test: topologies, compatibility, torture and containers
 
+# These suites repeat another one with a different setting or client.
+VARIANTS := ^Test(ClientConformance|ConformanceWithoutDDL|ConformanceBehindBusyTransactionPooler|SafeCASBackendPasses)$$
+
 # SHORT=1 leaves out the checks that make test has run, and in containers the topologies that have run as processes.
+# It limits VARIANTS to the checks of tokens and exclusion.
 test-long: setup-long ## run the quick and the long tests, without torture and containers
-	CI=true LOCKER_TEST_LONG=1 go test -race -shuffle=on -p 1 -parallel 4 -timeout 20m $(if $(SHORT),-skip '$(SUITES)') ./...
-	$(if $(SHORT),CI=true go test -race -p 1 -run '$(SUITES)/^load-' ./redisbackend ./etcdbackend ./pgbackend)
+	CI=true LOCKER_TEST_LONG=1 go test -race -shuffle=on -p 1 -parallel 4 -timeout 20m $(if $(SHORT),-skip '$(SUITES)|$(VARIANTS)') ./...
+	$(if $(SHORT),CI=true LOCKER_TEST_LONG=1 go test -race -p 1 -run '$(SUITES)/^load-|$(VARIANTS)/^(token|exclusive)' \
+		./redisbackend ./etcdbackend ./pgbackend ./sqlbackend ./conformance/internal/checks)
 	CI=true LOCKER_TEST_LONG=1 go test -short -race -parallel 4 -tags locker_portable ./filebackend
 	CI=true LOCKER_TEST_LONG=1 go test -race -tags locker_portable -run TestMixedVersions/file ./internal/compat
 	CI=true LOCKER_TEST_LONG=1 PATH="$(CURDIR)/bin:$$PATH" go -C s3backend test -race -parallel 4 ./...
@@ -60,8 +67,8 @@ check: bin/golangci-lint ## vet and lint every module, and check formatting and 
 	bin/golangci-lint fmt --diff
 	bin/golangci-lint run ./...
 	set -e; for module in . $(NESTED); do go -C $$module vet ./...; go -C $$module mod tidy -diff; done
-	GOOS=darwin GOARCH=arm64 go vet ./...
-	GOOS=windows GOARCH=amd64 go vet ./...
+	GOOS=darwin GOARCH=arm64 go vet $(UNOPTIMIZED) ./...
+	GOOS=windows GOARCH=amd64 go vet $(UNOPTIMIZED) ./...
 	set -e; for module in $(NESTED); do (cd $$module && $(CURDIR)/bin/golangci-lint run --new-from-rev $(RELEASE) ./...); done
 
 images: mmdebstrap ## build server images instead of pulling them (Debian, Ubuntu): all, or IMAGES="redis:7.0 …"
@@ -100,15 +107,12 @@ bin/etcd: tools/etcd/go.mod tools/etcd/go.sum
 	CGO_ENABLED=0 go build -C tools/etcd -o $(CURDIR)/bin/etcd go.etcd.io/etcd/server/v3
 	@touch $@
 
-# Without optimization and debug information, these two large servers build sooner.
-UNOPTIMIZED := -gcflags='all=-N -l -dwarf=false' -ldflags='-s -w'
-
 bin/kube-apiserver: tools/kube-apiserver/go.mod tools/kube-apiserver/go.sum
-	CGO_ENABLED=0 go build -C $(<D) $(UNOPTIMIZED) -o $(CURDIR)/$@ k8s.io/kubernetes/cmd/kube-apiserver
+	CGO_ENABLED=0 go build -C $(<D) $(UNOPTIMIZED) -ldflags='-s -w' -o $(CURDIR)/$@ k8s.io/kubernetes/cmd/kube-apiserver
 	@touch $@
 
 bin/versitygw: tools/versitygw/go.mod tools/versitygw/go.sum
-	CGO_ENABLED=0 go build -C $(<D) $(UNOPTIMIZED) -o $(CURDIR)/$@ github.com/versity/versitygw/cmd/versitygw
+	CGO_ENABLED=0 go build -C $(<D) $(UNOPTIMIZED) -ldflags='-s -w' -o $(CURDIR)/$@ github.com/versity/versitygw/cmd/versitygw
 	@touch $@
 
 bin/golangci-lint: tools/go.mod tools/go.sum

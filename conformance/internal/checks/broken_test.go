@@ -159,6 +159,7 @@ func TestBrokenLockers(t *testing.T) {
 			run := onFakeClock
 			if slices.Contains(broken.checks, "nothing-piles-up") {
 				// It only counts, and on a fake clock it would poll thousands of goroutine profiles.
+				t.Parallel()
 				run = func(t *testing.T, test func(*testing.T)) { test(t) }
 			}
 			run(t, func(t *testing.T) {

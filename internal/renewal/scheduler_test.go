@@ -263,7 +263,7 @@ func TestHungLeasesLeaveOthersAlone(t *testing.T) {
 	}
 }
 
-// Jitter makes the result vary, so the target applies to the median, as in the benchmark.
+// Jitter makes the result vary, so the target applies to the median of three rounds.
 func TestOverloadKeepsWhatTheServerCanRenew(t *testing.T) {
 	const perSecond = 250
 	const sustainable = perSecond * int(ttl/time.Second)

@@ -88,6 +88,13 @@ func (c *crew) start(i int) {
 	})
 }
 
+func (c *crew) startAll() {
+	for i := range c.workers {
+		c.start(i)
+	}
+}
+
+// stop kills the workers and waits for all that they have reported.
 func (c *crew) stop() {
 	for _, w := range c.workers {
 		if w != nil {
@@ -132,7 +139,7 @@ func (c *crew) inject(rng *rand.Rand) {
 }
 
 // run injects faults, lets one more period succeed, and returns the violations. If want is not nil,
-// it injects no more faults once that violation has occurred.
+// it returns as soon as that violation has occurred.
 func run(t *testing.T, s setup, faults int, want error) error {
 	c := &crew{t: t, setup: s, working: make(chan int)}
 	defer c.stop()
@@ -144,12 +151,18 @@ func run(t *testing.T, s setup, faults int, want error) error {
 		_, err = c.db.Exec(`CREATE TABLE imported (period int, n int)`)
 		must(t, err)
 	}
-	for i := range c.workers {
-		c.start(i)
-	}
+	c.startAll()
 	rng := rand.New(rand.NewPCG(*seed, 0))
-	for n := 0; n < faults && (want == nil || !errors.Is(c.violations(), want)); n++ {
+	for range faults {
 		c.inject(rng)
+		if want != nil && errors.Is(c.violations(), want) {
+			// A late report can withdraw a violation, so only the history of a stopped crew counts.
+			c.stop()
+			if err := c.violations(); errors.Is(err, want) {
+				return err
+			}
+			c.startAll()
+		}
 	}
 	for last := c.reported().lastPeriod(); c.reported().lastPeriod() == last; {
 		c.awaitWork()

@@ -24,8 +24,9 @@ func WithMinHold(d time.Duration) Option {
 }
 
 // keepFor postpones the release of a lock that has been held for less than minHold, and reports
-// whether it did. The heartbeat has stopped, so nothing else writes l.lease.
-func (l *Lock) keepFor(ctx context.Context, minHold time.Duration) bool {
+// whether it did. The lock has ended, so nothing else writes l.lease. If quiet is true, its renewals
+// have all returned.
+func (l *Lock) keepFor(ctx context.Context, minHold time.Duration, quiet bool) bool {
 	now := l.client.clock.Now()
 	rest := minHold - l.held(now)
 	if rest <= 0 {
@@ -33,7 +34,7 @@ func (l *Lock) keepFor(ctx context.Context, minHold time.Duration) bool {
 	}
 	until := now.Mono.Add(rest)
 	// A stray renewal could arrive after a long lease was granted, and shorten it to one TTL.
-	if l.expiry().Before(until) && !l.stray && !l.client.freesOnDisconnect() {
+	if l.expiry().Before(until) && quiet && !l.stray && !l.client.freesOnDisconnect() {
 		_ = l.prolong(ctx, min(max(rest, MinTTL), MaxTTL)) // if the backend refuses, renew instead
 	}
 	l.mu.Lock()

@@ -43,6 +43,22 @@ func TestMinHoldBeyondTheTTL(t *testing.T) {
 	}
 }
 
+// The batch continues for the other lock, and outlasts the release timeout.
+func TestStalledBatchDoesNotShortenMinHold(t *testing.T) {
+	bubble(t, func(t *testing.T) {
+		b := &batching{spy: newSpy(t)}
+		b.on("extend", first(travels(2*time.Second, 0)))
+		c := newClient(t, b, locker.WithReleaseTimeout(time.Second))
+		l := acquire(t, c, locker.WithMinHold(4*ttl))
+		acquireMany(t, c, 1)
+		b.at(ttl/3 + time.Millisecond)
+		equal(t, "batches", b.batches.Load(), 1)
+		matches(t, l.Release(t.Context()), nil)
+		acquire(t, b.rival())
+		equal(t, "next grant", b.now(), 4*ttl)
+	})
+}
+
 func TestLateRenewalDoesNotShortenMinHold(t *testing.T) {
 	bubble(t, func(t *testing.T) {
 		s, c := setup(t)

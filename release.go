@@ -55,21 +55,22 @@ func (l *Lock) release(ctx context.Context, minHold time.Duration, work error) e
 func (l *Lock) giveUp(ctx context.Context, minHold time.Duration) error {
 	bounded := within(context.WithoutCancel(ctx), nil, l.settings.releaseTimeout)
 	defer bounded.end()
-	if err := l.quiet(bounded); err != nil {
+	err := l.quiet(bounded)
+	if minHold > 0 && l.keepFor(bounded, minHold, err == nil) {
+		return nil
+	}
+	if err != nil {
 		l.mu.Lock()
 		l.cleanUp()
 		l.mu.Unlock()
 		return &Error{Op: "release", Key: l.lease.Key, Backend: l.client.backend(), Err: err}
-	}
-	if minHold > 0 && l.keepFor(bounded, minHold) {
-		return nil
 	}
 	// Let the next local waiter start now, so that the backend can pipeline its acquire with this
 	// release. If the acquire arrives first, it waits at the server.
 	l.mu.Lock()
 	l.passTurn()
 	l.mu.Unlock()
-	err := l.client.release(bounded, l.lease, l.settings)
+	err = l.client.release(bounded, l.lease, l.settings)
 	l.gone()
 	return l.releaseAnswer(err)
 }

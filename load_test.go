@@ -70,6 +70,25 @@ func TestBatchLosesOnlyTheLostLock(t *testing.T) {
 	})
 }
 
+func TestReleaseDuringABatchIsNoFailedRenewal(t *testing.T) {
+	bubble(t, func(t *testing.T) {
+		b := &batching{spy: newSpy(t)}
+		b.on("extend", first(travels(100*time.Millisecond, 0)))
+		var renewals atomic.Int32
+		locks := acquireMany(t, newClient(t, b, locker.WithObserver(func(_ context.Context, e locker.Event) {
+			if e.Kind == locker.EventRenew {
+				renewals.Add(1)
+				matches(t, e.Err, nil)
+			}
+		})), 2)
+		b.at(ttl/3 + time.Millisecond)
+		matches(t, locks[0].Release(t.Context()), nil)
+		synctest.Wait()
+		equal(t, "batches", b.batches.Load(), 1)
+		equal(t, "renewal events", renewals.Load(), 1)
+	})
+}
+
 type unwrapping struct{ locker.Locker }
 
 func (u unwrapping) Unwrap() locker.Locker { return u.Locker }

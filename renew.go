@@ -98,7 +98,7 @@ func (r *renewer) send(req *renewal.Request[*Lock]) error {
 	}
 	for _, a := range valid {
 		l := a.lock
-		if !errors.Is(interrupted, context.Canceled) {
+		if !errors.Is(interrupted, context.Canceled) && !errors.Is(a.err, ErrReleased) {
 			l.observe(Event{Kind: EventRenew, Duration: after.Mono.Sub(before.Mono), Late: a.late, Err: a.err})
 		}
 		if a.outcome == renewal.Failed {

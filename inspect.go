@@ -23,7 +23,8 @@ func (c *Client) Inspect(ctx context.Context, key string) (holding Holding, err 
 }
 
 // Watch yields the holder of key, and then each new holder. A follower can use it to find the leader,
-// whose [WithHolder] label can be an address. A free key has a zero Token.
+// whose [WithHolder] label can be an address. A free key has a zero Token. While several readers
+// hold the key, Watch yields only when their number changes, because Inspect may describe any of them.
 //
 // Watch calls [Client.Inspect] at the given interval, or every second if that is zero, and misses
 // holders that come and go in between. If a call fails, Watch yields the error and continues. It then
@@ -48,7 +49,7 @@ func (c *Client) Watch(ctx context.Context, key string, every time.Duration) ite
 				if last = nil; !yield(Holding{}, err) {
 					return
 				}
-			case last == nil || now.Token != last.Token || now.Readers != last.Readers:
+			case last == nil || now.Readers != last.Readers || now.Readers <= 1 && now.Token != last.Token:
 				if last = &now; !yield(now, nil) {
 					return
 				}

@@ -1,6 +1,7 @@
 package locker_test
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"testing"
@@ -29,6 +30,27 @@ func TestWatchFollowsTheHolder(t *testing.T) {
 			got = append(got, fmt.Sprint(s.now(), " ", h.Holder))
 		}
 		equal(t, "results", got, []string{"0s ", "1s a", "4s b", "11s outage", "12s b", "14.5s closed"})
+	})
+}
+
+// anyReader describes another of two readers each time, as a backend may after each renewal.
+type anyReader struct{ *spy }
+
+func (r anyReader) Inspect(_ context.Context, key string) (locker.Holding, error) {
+	return locker.Holding{Key: key, Token: 1 + uint64(r.now()/time.Second)%2, Readers: 2}, nil
+}
+
+func TestWatchIgnoresWhichReaderIsDescribed(t *testing.T) {
+	bubble(t, func(t *testing.T) {
+		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+		defer cancel()
+		results := 0
+		for _, err := range newClient(t, anyReader{newSpy(t)}).Watch(ctx, "k", 0) {
+			if err == nil {
+				results++
+			}
+		}
+		equal(t, "results", results, 1)
 	})
 }
 

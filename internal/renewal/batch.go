@@ -15,7 +15,7 @@ type batchSize struct {
 	changed     time.Time     // requests sent earlier say nothing about the current size
 	slow        time.Time     // when a request last showed that a doubled batch would queue too long
 	lastFull    time.Time     // when a full batch last got a reply
-	fastest     time.Duration // the quickest reply, taken as the round trip without queuing
+	fastest     time.Duration // the round trip without queuing: the quickest reply since the smallest batches were slow
 }
 
 func newBatchSize(limit int) batchSize {
@@ -38,6 +38,8 @@ func (b *batchSize) replied(n int, sent, now time.Time, pause time.Duration, bac
 	}
 	switch {
 	case sent.Before(b.changed):
+	case queued > pause && b.size <= minBatch:
+		b.fastest = now.Sub(sent) // the smallest batches are slow too, so the round trip has grown
 	case queued > pause:
 		b.halve(now)
 	case full && backlog && b.size < b.limit && now.Sub(b.slow) > pause:

@@ -325,6 +325,22 @@ func TestBatchesGrowOnADistantServer(t *testing.T) {
 	})
 }
 
+// After a failover to a distant server, replies are slow whatever the size of the batch.
+func TestBatchesRegrowAfterTheRoundTripRises(t *testing.T) {
+	faketime.Test(t, func(t *testing.T) {
+		var f *fleet
+		f = newFleet(t, 512, func(ctx context.Context, _ []*lease) error {
+			if f.now() < interval+time.Second {
+				return sleep(ctx, 2*time.Millisecond)
+			}
+			return sleep(ctx, time.Second)
+		})
+		f.hold(1000, "")
+		f.until(4 * ttl)
+		atMost(t, "lost", f.losses(nil), 0)
+	})
+}
+
 // Each rise in latency makes a full shard give up more leases, so the size must settle.
 func TestQuickReplyOnAFullLinkDoesNotGrowBatches(t *testing.T) {
 	faketime.Test(t, func(t *testing.T) {

@@ -244,6 +244,19 @@ func TestStaleRunChangesNothing(t *testing.T) {
 	})
 }
 
+func TestStaleRunDoesNotRestoreADeletedRecord(t *testing.T) {
+	onSite(t, func(t *testing.T, s *site) {
+		s.do(job.Job{Work: func(ctx context.Context, run *job.Run) error {
+			s.store.Expire(key)
+			equal(t, "Delete", job.Job{Key: key}.Delete(t.Context(), newHost(t, s.store, "operator").client), nil)
+			return run.Save(ctx, []byte("late"))
+		}}, locker.ErrStaleToken)
+		equal(t, "outcome", s.status().Last.Outcome, "")
+		recovery, _ := s.next()
+		equal(t, "recovery", recovery, nil)
+	})
+}
+
 func TestDelayedSaveDoesNotUndoASuccess(t *testing.T) {
 	onSite(t, func(t *testing.T, s *site) {
 		var delayed func() error
@@ -287,6 +300,24 @@ func TestOutcomeIsRecordedAfterAnOutage(t *testing.T) {
 		s.do(job.Job{Work: func(context.Context, *job.Run) error { s.host.down.Store(true); return nil }}, locker.ErrUnavailable)
 		recovery, _ := s.next()
 		equal(t, "outcome", recovery.Previous.Outcome, job.Vanished)
+	})
+}
+
+// The reply to the last write is lost, and the next run has begun when it is repeated.
+func TestRecordedSuccessIsNotReportedAsRefused(t *testing.T) {
+	onSite(t, func(t *testing.T, s *site) {
+		s.do(job.Job{Work: func(ctx context.Context, run *job.Run) error {
+			h := s.host
+			h.intercept = func(write func() error) error {
+				h.intercept = nil
+				equal(t, "write", write(), nil)
+				_, err := h.ClaimRecord(ctx, key, run.Lock.Token()+1)
+				equal(t, "claim", err, nil)
+				return locker.ErrUnavailable
+			}
+			return nil
+		}}, locker.ErrUnavailable)
+		equal(t, "outcome", s.status().Last.Outcome, job.Succeeded)
 	})
 }
 

@@ -29,14 +29,23 @@ func (j Job) PeriodAt(now time.Time) (string, error) {
 
 // periodStart rounds t down to a multiple of every on the clock of its time zone.
 func periodStart(t time.Time, every time.Duration) time.Time {
-	_, offset := t.Zone()
-	clock := t.UTC().Add(time.Duration(offset) * time.Second)
+	clock := clockAt(t)
 	start := clock.Truncate(every) // counts from the zero time, which is a Monday
 	if every <= time.Hour {
 		return t.Add(start.Sub(clock)) // the hour that repeats in autumn has periods of its own
 	}
-	return time.Date(start.Year(), start.Month(), start.Day(),
+	local := time.Date(start.Year(), start.Month(), start.Day(),
 		start.Hour(), start.Minute(), start.Second(), start.Nanosecond(), t.Location())
+	if clockAt(local).Before(start) { // the clocks skipped the start, so the period begins when they changed
+		_, local = local.ZoneBounds()
+	}
+	return local
+}
+
+// clockAt returns the time in UTC that shows the same date and time as t does in its zone.
+func clockAt(t time.Time) time.Time {
+	_, offset := t.Zone()
+	return t.UTC().Add(time.Duration(offset) * time.Second)
 }
 
 // comparePeriods orders two names as [Job.Period] describes.

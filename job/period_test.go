@@ -20,6 +20,7 @@ func TestPeriodNames(t *testing.T) {
 		{"Europe/Berlin", time.Hour, "2026-10-25T00:30:00Z", "2026-10-25T02:00:00+02:00"},
 		{"Europe/Berlin", time.Hour, "2026-10-25T01:30:00Z", "2026-10-25T02:00:00+01:00"},
 		{"Europe/Berlin", 6 * time.Hour, "2026-03-29T02:00:00Z", "2026-03-29T00:00:00+01:00"},
+		{"America/Santiago", day, "2026-09-06T12:00:00Z", "2026-09-06T01:00:00-03:00"}, // has no midnight
 	} {
 		zone, err := time.LoadLocation(tc.zone)
 		if err != nil {

@@ -177,10 +177,14 @@ func (r *runner) refresh(ctx context.Context) error {
 		return nil
 	}
 	stored, err := r.claim(ctx)
-	if err == nil {
-		r.state.checkpoint, r.state.CheckpointPeriod, r.unsure = stored.checkpoint, stored.CheckpointPeriod, false
+	if err != nil {
+		return err
 	}
-	return err
+	if stored.Last.Outcome == "" { // the record was deleted during the run, and must stay empty
+		return r.job.fail(locker.ErrStaleToken)
+	}
+	r.state.checkpoint, r.state.CheckpointPeriod, r.unsure = stored.checkpoint, stored.CheckpointPeriod, false
+	return nil
 }
 
 // next returns the record for the next write.
@@ -203,6 +207,7 @@ func (r *runner) write(ctx context.Context) error {
 func (r *runner) retry(ctx context.Context, access func(context.Context) error) error {
 	waiting, stop := context.WithTimeout(ctx, retryTimeout)
 	defer stop()
+	var outage error
 	for pause := 100 * time.Millisecond; ; pause = min(2*pause, 2*time.Second) {
 		attempt, cancel := context.WithTimeout(context.WithoutCancel(ctx), attemptTimeout)
 		err := access(attempt)
@@ -210,9 +215,13 @@ func (r *runner) retry(ctx context.Context, access func(context.Context) error) 
 		if errors.Is(err, context.DeadlineExceeded) && !errors.Is(err, locker.ErrUnavailable) {
 			err = fmt.Errorf("%w: %w", locker.ErrUnavailable, err)
 		}
+		if errors.Is(err, locker.ErrStaleToken) && outage != nil { // the earlier attempt may have taken effect
+			return fmt.Errorf("%w, after: %w", err, outage)
+		}
 		if !errors.Is(err, locker.ErrUnavailable) {
 			return err
 		}
+		outage = err
 		timer := time.NewTimer(pause/2 + rand.N(pause))
 		select {
 		case <-timer.C:

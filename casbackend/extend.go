@@ -126,7 +126,7 @@ func (b *Backend) overwrite(ctx context.Context, lease locker.Lease, write func(
 			return err
 		}
 	}
-	return b.update(context.WithValue(ctx, holderKey{}, true), lease.Key, func(ctx context.Context, e Entry) error {
+	return b.update(backend.ForHolder(ctx), lease.Key, func(ctx context.Context, e Entry) error {
 		switch {
 		case e.Version != "" && e.Version == last.version && (e.ID != lease.ID || e.Token != lease.Token):
 			// The lease must end, whatever the cause.

@@ -22,10 +22,8 @@ type Limiter struct {
 
 const updateSlots, otherSlots = 16, 8
 
-type (
-	holderKey  struct{} // marks the context of a read for a renewal or release
-	renewalKey struct{} // marks the context of a renewal
-)
+// renewalKey marks the context of a renewal.
+type renewalKey struct{}
 
 // slots is a semaphore that serves its waiters in order.
 type slots chan struct{}
@@ -54,7 +52,7 @@ func (l *Limiter) path(ctx context.Context, update bool) []slots {
 	switch {
 	case ctx.Value(renewalKey{}) != nil:
 		return []slots{l.updates}
-	case update || ctx.Value(holderKey{}) != nil:
+	case update || backend.IsForHolder(ctx):
 		return []slots{l.admitted, l.updates}
 	}
 	return []slots{l.others}

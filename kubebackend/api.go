@@ -32,7 +32,7 @@ type api struct {
 	server  string // URL without a trailing slash
 	limiter *casbackend.Limiter
 
-	// Updates have their own pause, so that a 429 for another request cannot delay renewals.
+	// Updates and the reads of holders have their own pause, so that a 429 for another request cannot delay renewals.
 	updates, others pause
 }
 
@@ -91,7 +91,7 @@ var errPaused = errors.New("a pause began while the request waited for a slot")
 
 // attempt sends the request once, outside a pause.
 func (a *api) attempt(ctx context.Context, method, path string, body []byte) (reply, error) {
-	for p := a.pause(method); ; {
+	for p := a.pause(ctx, method); ; {
 		if err := p.await(ctx); err != nil {
 			return reply{}, backend.Refused(err)
 		}
@@ -107,8 +107,8 @@ func (a *api) attempt(ctx context.Context, method, path string, body []byte) (re
 	}
 }
 
-func (a *api) pause(method string) *pause {
-	if method == http.MethodPut {
+func (a *api) pause(ctx context.Context, method string) *pause {
+	if method == http.MethodPut || backend.IsForHolder(ctx) {
 		return &a.updates
 	}
 	return &a.others
@@ -162,7 +162,7 @@ func (a *api) send(ctx context.Context, method, path string, body []byte) (*http
 	defer resp.Body.Close()
 	if after := resp.Header.Get("Retry-After"); after != "" || resp.StatusCode == http.StatusTooManyRequests {
 		seconds, _ := strconv.ParseInt(after, 10, 32) // the API server never sends a date
-		a.pause(method).end.Store(new(time.Now().Add(min(time.Duration(max(seconds, 1))*time.Second, maxRetryAfter))))
+		a.pause(ctx, method).end.Store(new(time.Now().Add(min(time.Duration(max(seconds, 1))*time.Second, maxRetryAfter))))
 	}
 	status := new(statusError)
 	_ = json.NewDecoder(io.LimitReader(resp.Body, 1<<16)).Decode(status) // a proxy's error is not JSON

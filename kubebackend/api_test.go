@@ -138,6 +138,13 @@ func TestRetryAfterPausesQueuedCreatesButNotRenewals(t *testing.T) {
 		if _, err := b.Extend(ctx, lease); err != nil {
 			t.Errorf("Extend while creates are paused = %v", err)
 		}
+		// The lease now has an old version, as after a lost reply, so these calls must read first.
+		if _, err := b.Extend(ctx, lease); err != nil {
+			t.Errorf("repeated Extend while creates are paused = %v", err)
+		}
+		if err := b.Release(ctx, lease); err != nil {
+			t.Errorf("Release while creates are paused = %v", err)
+		}
 	})
 }
 

@@ -39,7 +39,7 @@ type Record struct {
 	ID     string        // of the request; at most 36 bytes
 	Holder string        // at most locker.MaxHolderLength bytes of UTF-8, which may include NUL
 	Token  uint64        // at most 2^53
-	TTL    time.Duration // counted from the write; zero after a release
+	TTL    time.Duration // counted from the write; zero after a release, and 100 years in a job record
 }
 
 // Entry is the result of reading a record.

@@ -141,6 +141,7 @@ func records(ctx context.Context, f *fixture) error {
 	}()
 	for _, rec := range []casbackend.Record{
 		{ID: strings.Repeat("x", 36), Holder: strings.Repeat("😀", locker.MaxHolderLength/4), Token: token, TTL: locker.MaxTTL},
+		{ID: "job", Token: token, TTL: 100 * 365 * 24 * time.Hour},
 		{Token: token},
 		{ID: `'"\%?$1{}`, Holder: " a\x00b\n'\"\\é ", Token: token, TTL: held + time.Nanosecond},
 		{ID: "007", Holder: "1e3", Token: 1<<53 - 1, TTL: locker.MinTTL},

@@ -15,6 +15,7 @@ import (
 	"github.com/aws/aws-sdk-go-v2/service/s3"
 
 	"github.com/locker/locker"
+	"github.com/locker/locker/casbackend"
 	"github.com/locker/locker/s3backend"
 )
 
@@ -249,6 +250,23 @@ func TestCleanup(t *testing.T) {
 	}
 }
 
+func TestHeldLocksDoNotHideAReleasedOne(t *testing.T) {
+	t.Parallel()
+	m := startMock(t)
+	m.locked(func() { m.pageSize = 1000 })
+	b := open(t, m.url+"&cleanup=true")
+	for i := range 100 {
+		_, err := b.Store().Put(t.Context(), strconv.Itoa(i), "", casbackend.Record{TTL: time.Duration(i) * time.Hour})
+		want(t, err, nil)
+	}
+	m.advance(time.Minute)
+	for range 5 {
+		if expired, err := b.Store().(casbackend.Pruner).Expired(t.Context(), time.Second); len(expired) != 1 {
+			t.Fatalf("Expired = %v, %v; want the one released record", expired, err)
+		}
+	}
+}
+
 func TestReview(t *testing.T) {
 	t.Parallel()
 	versioned := func(w http.ResponseWriter, _ *http.Request) bool {
@@ -296,6 +314,20 @@ func TestBadURL(t *testing.T) {
 		_, err := locker.Open(t.Context(), url)
 		if wantText(t, err, text); err != nil && strings.Contains(err.Error(), "hunter2") {
 			t.Errorf("the error shows the secret: %v", err)
+		}
+	}
+}
+
+func TestTLSMistakeIsNotAnOutage(t *testing.T) {
+	t.Parallel()
+	untrusted := httptest.NewTLSServer(http.NotFoundHandler())
+	defer untrusted.Close()
+	for endpoint, text := range map[string]string{
+		untrusted.URL: "certificate", strings.Replace(startMock(t).URL, "http:", "https:", 1): "HTTP response to HTTPS client",
+	} {
+		_, err := locker.Open(t.Context(), "s3://bucket?endpoint="+endpoint)
+		if wantText(t, err, text); errors.Is(err, locker.ErrUnavailable) {
+			t.Errorf("got an outage: %v", err)
 		}
 	}
 }

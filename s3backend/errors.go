@@ -2,6 +2,7 @@ package s3backend
 
 import (
 	"context"
+	"crypto/tls"
 	"errors"
 	"fmt"
 	"net/http"
@@ -15,6 +16,9 @@ import (
 
 // explain classifies an error of the SDK, and adds what the user can do about it.
 func (s *store) explain(err error) error {
+	if _, untrusted := errors.AsType[*tls.CertificateVerificationError](err); untrusted || errors.Is(err, http.ErrSchemeMismatch) {
+		return refusal{err}
+	}
 	if _, unsent := errors.AsType[*smithyhttp.RequestSendError](err); unsent {
 		return unavailable(err)
 	}

@@ -29,14 +29,14 @@ func (s *store) List(ctx context.Context, cursor string) ([]casbackend.Entry, st
 	if err != nil {
 		return nil, "", err
 	}
-	entries, err := s.readAll(ctx, slices.DeleteFunc(page.objects, func(o types.Object) bool {
-		return o.Size != nil && isReleased(*o.Size)
-	}))
+	entries, err := s.readAll(ctx, slices.DeleteFunc(page.objects, listedAsReleased))
 	return entries, page.next, err
 }
 
-// Expired examines a random sample of the old objects, so that job records, which stay forever,
-// cannot hide the others.
+func listedAsReleased(o types.Object) bool { return o.Size != nil && isReleased(*o.Size) }
+
+// Expired examines the old objects that were released, and then a random sample of the other old
+// ones, so that job records, which stay forever, cannot hide the locks of crashed holders.
 func (s *store) Expired(ctx context.Context, age time.Duration) ([]casbackend.Entry, error) {
 	if !s.cleanup {
 		return nil, nil
@@ -54,6 +54,8 @@ func (s *store) Expired(ctx context.Context, age time.Duration) ([]casbackend.En
 	}
 	old := slices.DeleteFunc(page.objects, func(o types.Object) bool { return page.now.Sub(aws.ToTime(o.LastModified)) <= age })
 	rand.Shuffle(len(old), func(i, j int) { old[i], old[j] = old[j], old[i] })
+	released := slices.DeleteFunc(slices.Clone(old), func(o types.Object) bool { return !listedAsReleased(o) })
+	old = append(released, slices.DeleteFunc(old, listedAsReleased)...)
 	entries, err := s.readAll(ctx, old[:min(len(old), cleanupBatch)])
 	return slices.DeleteFunc(entries, func(e casbackend.Entry) bool { return e.Now.Sub(e.Written) <= e.TTL+age }), err
 }

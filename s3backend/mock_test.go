@@ -22,6 +22,7 @@ type mock struct {
 
 	mu       sync.Mutex
 	now      time.Time
+	pageSize int
 	objects  map[string]stored
 	requests []string // their methods
 	// intercept, if set, sees each request first, and reports whether it has replied.
@@ -38,7 +39,7 @@ type stored struct {
 }
 
 func newMock() *mock {
-	m := &mock{now: time.Date(2020, 1, 1, 0, 0, 0, 0, time.UTC), objects: map[string]stored{}}
+	m := &mock{now: time.Date(2020, 1, 1, 0, 0, 0, 0, time.UTC), pageSize: mockPage, objects: map[string]stored{}}
 	m.Server = httptest.NewServer(m)
 	m.url = "s3://bucket/app?endpoint=" + m.URL
 	return m
@@ -121,8 +122,8 @@ func (m *mock) list(w http.ResponseWriter, r *http.Request) {
 			page.Contents = append(page.Contents, m.objects[name])
 		}
 	}
-	if len(page.Contents) > mockPage {
-		page.Contents, page.IsTruncated = page.Contents[:mockPage], true
+	if len(page.Contents) > m.pageSize {
+		page.Contents, page.IsTruncated = page.Contents[:m.pageSize], true
 	}
 	_ = xml.NewEncoder(w).Encode(page)
 }

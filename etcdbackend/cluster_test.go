@@ -2,6 +2,7 @@ package etcdbackend_test
 
 import (
 	"context"
+	"crypto/rand"
 	"errors"
 	"net"
 	"sync/atomic"
@@ -48,6 +49,24 @@ func TestEndpointsOfTwoClusters(t *testing.T) {
 	must(t, foreign.Kill(t.Context()))
 	eventually(t, "locks are granted again", func() bool { return errOf(b.Acquire(t.Context(), try("new"))) == nil })
 	must(t, errOf(b.Extend(t.Context(), kept)))
+}
+
+// A cluster that is restored from a snapshot can have a new ID at the same address.
+func TestReplacedClusterIsFollowed(t *testing.T) {
+	t.Parallel()
+	old, replacement := private(t).server, private(t).server
+	var replaced atomic.Bool
+	b := etcdtest.Open(t, old.URL, locker.Config{Dial: func(ctx context.Context, network, addr string) (net.Conn, error) {
+		if replaced.Load() {
+			addr = replacement.Addr
+		}
+		return new(net.Dialer).DialContext(ctx, network, addr)
+	}})
+	lease := acquire(t, b, try("held"))
+	must(t, old.Kill(t.Context()))
+	replaced.Store(true)
+	eventually(t, "locks are granted again", func() bool { return errOf(b.Acquire(t.Context(), try(rand.Text()))) == nil })
+	wantIs(t, errOf(b.Extend(t.Context(), lease)), locker.ErrLost)
 }
 
 // hurried is a context that always reports the same time left. A call that plans to use more than
@@ -121,10 +140,18 @@ func TestSilentConnectionIsReplaced(t *testing.T) {
 	}
 }
 
-// mutedConn drops what is written while muted reports true.
+// mutedConn drops all traffic while muted reports true.
 type mutedConn struct {
 	net.Conn
 	muted func() bool
+}
+
+func (c mutedConn) Read(p []byte) (int, error) {
+	for {
+		if n, err := c.Conn.Read(p); err != nil || !c.muted() {
+			return n, err
+		}
+	}
 }
 
 func (c mutedConn) Write(p []byte) (int, error) {

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"sync"
 	"time"
 
@@ -16,17 +17,17 @@ import (
 const surveyTimeout = time.Second
 
 var errOtherCluster = fmt.Errorf("%w: an endpoint belongs to another etcd cluster than at first; "+
-	"list the members of one cluster only, and reopen the client if the cluster was replaced", locker.ErrUnavailable)
+	"list the members of one cluster only", locker.ErrUnavailable)
 
 // Verify returns err, or an error if the reply with this header comes from another cluster than the
-// first reply did.
+// one in use.
 func (c *Conn) Verify(header *pb.ResponseHeader, err error) error {
-	if err != nil || c.sameCluster(header) {
+	if err != nil || c.sameCluster(header.GetClusterId()) {
 		return err
 	}
 	if !c.mixed.Swap(true) {
 		c.gate.Go(func(ctx context.Context) {
-			for Sleep(ctx, surveyTimeout) && c.Survey(ctx) != nil { // the condition does the work
+			for Sleep(ctx, surveyTimeout) && !c.settle(ctx) { // the condition does the work
 			}
 			c.mixed.Store(false)
 		})
@@ -34,8 +35,8 @@ func (c *Conn) Verify(header *pb.ResponseHeader, err error) error {
 	return errOtherCluster
 }
 
-func (c *Conn) sameCluster(header *pb.ResponseHeader) bool {
-	id := header.GetClusterId() // grpc-proxy's own replies have none
+// sameCluster reports whether id is that of the cluster in use, or 0, as in grpc-proxy's own replies.
+func (c *Conn) sameCluster(id uint64) bool {
 	return id == 0 || c.clusterID.Load() == id || c.clusterID.CompareAndSwap(0, id) || c.clusterID.Load() == id
 }
 
@@ -51,29 +52,44 @@ func (c *Conn) Mixed() error {
 // Survey asks every endpoint for its cluster ID, and fails if one differs. It ignores endpoints that
 // do not reply.
 func (c *Conn) Survey(ctx context.Context) error {
-	endpoints := c.client.Endpoints()
-	if len(endpoints) < 2 {
-		return nil // Verify sees all there is to see
+	// With one endpoint, Verify sees all there is to see.
+	if len(c.client.Endpoints()) > 1 && !c.agree(c.clusterIDs(ctx)) {
+		return errors.New("the endpoints belong to different etcd clusters, which would grant " +
+			"the same lock twice; compare them with etcdctl endpoint status -w json")
 	}
+	return nil
+}
+
+// settle reports whether the endpoints belong to one cluster again. If every one of them replies from
+// the same other cluster, the cluster was replaced, and settle accepts the new one.
+func (c *Conn) settle(ctx context.Context) bool {
+	ids := slices.Compact(c.clusterIDs(ctx))
+	if len(ids) == 1 && ids[0] != 0 {
+		c.clusterID.Store(ids[0])
+	}
+	return c.agree(ids)
+}
+
+func (c *Conn) agree(ids []uint64) bool {
+	return !slices.ContainsFunc(ids, func(id uint64) bool { return !c.sameCluster(id) })
+}
+
+// clusterIDs returns each endpoint's cluster ID, or 0 if it does not reply.
+func (c *Conn) clusterIDs(ctx context.Context) []uint64 {
 	timeout := surveyTimeout
 	if deadline, ok := ctx.Deadline(); ok {
 		timeout = min(timeout, time.Until(deadline)/2) // a silent endpoint must not use up the caller's time
 	}
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
-	headers := make([]*pb.ResponseHeader, len(endpoints))
+	endpoints := c.client.Endpoints()
+	ids := make([]uint64, len(endpoints))
 	var requests sync.WaitGroup
 	for i, endpoint := range endpoints {
-		requests.Go(func() { headers[i] = c.identify(ctx, endpoint) })
+		requests.Go(func() { ids[i] = c.identify(ctx, endpoint).GetClusterId() })
 	}
 	requests.Wait()
-	for _, header := range headers {
-		if !c.sameCluster(header) {
-			return errors.New("the endpoints belong to different etcd clusters, which would grant " +
-				"the same lock twice; compare them with etcdctl endpoint status -w json")
-		}
-	}
-	return nil
+	return ids
 }
 
 // identify returns the header of a reply from one endpoint, or nil.

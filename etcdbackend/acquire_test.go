@@ -79,7 +79,10 @@ func TestJoinReplyLost(t *testing.T) {
 	f := shared(t)
 	var on atomic.Bool
 	var late sender
-	b := f.dial(intercept(&on, func(ctx context.Context, _ *pb.TxnRequest, send sender) error {
+	b := f.dial(intercept(&on, func(ctx context.Context, txn *pb.TxnRequest, send sender) error {
+		if len(txn.Success) == 0 || txn.Success[0].GetRequestPut() == nil { // not a join
+			return send(ctx)
+		}
 		on.Store(false)
 		late = send
 		_ = send(ctx)

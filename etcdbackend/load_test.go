@@ -4,6 +4,8 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
+	"sync"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -71,6 +73,50 @@ func TestStalledAcquiresAreBoundedAndDoNotBlockHeldLocks(t *testing.T) {
 	}
 	must(t, errOf(b.Extend(t.Context(), lease)))
 	must(t, b.Release(t.Context(), lease))
+}
+
+// Followers keep waiting for the keepalives that they forwarded to a leader that has gone silent.
+func TestElectionFreesTheSlotsOfKeepalives(t *testing.T) {
+	t.Parallel()
+	const slots = 32
+	var silent, elected atomic.Bool
+	var forwarded atomic.Int32
+	keepalives := keepaliveTap{
+		send: func(ctx context.Context, _ int32, _ *pb.LeaseKeepAliveRequest) error {
+			if !silent.Load() || elected.Load() {
+				return nil
+			}
+			forwarded.Add(1)
+			return hang(ctx)
+		},
+		recv: func(_ int32, resp *pb.LeaseKeepAliveResponse) {
+			if elected.Load() {
+				resp.Header.RaftTerm++
+			}
+		},
+	}
+	b := shared(t).dial(keepalives.on("LeaseKeepAlive"), grpc.WithChainUnaryInterceptor(func(
+		ctx context.Context, method string, req, reply any, cc *grpc.ClientConn, invoke grpc.UnaryInvoker, opts ...grpc.CallOption,
+	) error {
+		err := invoke(ctx, method, req, reply, cc, opts...)
+		if resp, ok := reply.(*pb.TxnResponse); ok && err == nil && elected.Load() {
+			resp.Header.RaftTerm++
+		}
+		return err
+	}))
+	leases := acquireMany(t, b, slots*8)
+	must(t, errOf(b.Extend(t.Context(), leases[0])))
+	silent.Store(true)
+	ctx, abandon := context.WithCancel(t.Context())
+	var batches sync.WaitGroup
+	for batch := range slices.Chunk(leases, b.BatchLimit(b)) {
+		batches.Go(func() { b.ExtendBatch(ctx, batch) })
+	}
+	eventually(t, "every slot is taken", func() bool { return forwarded.Load() == slots })
+	abandon()
+	batches.Wait()
+	elected.Store(true)
+	must(t, errOf(b.Extend(within(t, 5*time.Second), leases[0]))) // the slots time out after 10 s
 }
 
 func TestAbandonedRenewalsAreBounded(t *testing.T) {

@@ -30,6 +30,7 @@ func TestServerGone(t *testing.T) {
 	expired := enqueue(t.Context(), t, b, requestFor("held", 2*time.Second))
 	cycle(t, b, "k")
 	must(t, f.server.Kill(t.Context()))
+	defer time.AfterFunc(5*time.Second, giveUp).Stop() // before a request in flight reaches its own limit
 
 	ctx := within(t, 20*time.Second)
 	calls := []func() error{
@@ -45,7 +46,6 @@ func TestServerGone(t *testing.T) {
 		wantUnavailable(t, calls[i](), "check hosts and ports")
 		return ctx.Err() // the calls must give up by themselves
 	})
-	giveUp()
 	err := servertest.Receive(t, canceled)
 	wantUnavailable(t, err, "check hosts and ports")
 	wantIs(t, err, context.Canceled)

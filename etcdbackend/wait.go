@@ -47,10 +47,10 @@ func (b *Backend) wait(ctx context.Context, r *request, pos queue.Position) erro
 	switch {
 	case err == nil || errors.Is(err, locker.ErrUnavailable):
 		return err
-	case keepErr != nil:
-		return keepErr
 	case errors.Is(err, queue.ErrGone) && time.Since(w.renewed) > r.lease.TTL:
 		return backend.Unavailable(err) // no keepalive got through in time
+	case keepErr != nil:
+		return keepErr
 	case ctx.Err() == nil:
 		return err
 	}

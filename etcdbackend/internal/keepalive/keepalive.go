@@ -10,6 +10,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"sync"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
@@ -58,6 +59,11 @@ type Sender struct {
 	conn     *rpc.Conn
 	idle     chan *stream
 	opening  chan struct{} // semaphore
+
+	mu      sync.Mutex
+	term    uint64          // the highest that was observed, or 0
+	streams context.Context // of the streams that were opened in that term
+	endTerm context.CancelFunc
 }
 
 type stream struct {
@@ -67,21 +73,40 @@ type stream struct {
 
 // NewSender returns a Sender whose streams end with lifetime.
 func NewSender(lifetime context.Context, client pb.LeaseClient, conn *rpc.Conn) *Sender {
-	return &Sender{
+	s := &Sender{
 		lifetime: lifetime, client: client, conn: conn,
 		idle: make(chan *stream, maxIdle), opening: make(chan struct{}, maxOpening),
 	}
+	s.streams, s.endTerm = context.WithCancel(lifetime)
+	return s
 }
 
-// Send renews each lease once. It must run as an [rpc.Attempt].
+// ObserveTerm closes all streams if the term shows that there was an election. A follower that has
+// forwarded a keepalive to a silent leader would otherwise wait 7 s for it, and keep its slot.
+func (s *Sender) ObserveTerm(term uint64) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.term != 0 && term > s.term {
+		s.endTerm()
+		s.Reset()
+		s.streams, s.endTerm = context.WithCancel(s.lifetime)
+	}
+	s.term = max(s.term, term)
+}
+
+// Send renews each lease once. If an idle stream fails, it tries a new one.
+// It must run as an [rpc.Attempt].
 func (s *Sender) Send(ctx context.Context, ids []clientv3.LeaseID) ([]Reply, error) {
-	if !rpc.CopyOf(ctx).Hedge { // the idle streams may all lead to the frozen member
+	if rpc.CopyOf(ctx).Hedge { // the idle streams may all lead to the frozen member
+		return s.sendOnNew(ctx, ids, func() {})
+	}
+	for reusable := s.idle; ; reusable = nil {
 		var idle *stream
 		select {
-		case idle = <-s.idle:
+		case idle = <-reusable:
 		default:
 			select {
-			case idle = <-s.idle:
+			case idle = <-reusable:
 			case s.opening <- struct{}{}:
 				return s.sendOnNew(ctx, ids, func() { <-s.opening })
 			case <-ctx.Done():
@@ -94,7 +119,6 @@ func (s *Sender) Send(ctx context.Context, ids []clientv3.LeaseID) ([]Reply, err
 		}
 		s.Reset() // the others have probably broken too, or have the same expired auth token
 	}
-	return s.sendOnNew(ctx, ids, func() {})
 }
 
 // sendOnNew is Send on a new stream. It calls opened once the first login is over.
@@ -116,7 +140,9 @@ func (s *Sender) sendOnNew(ctx context.Context, ids []clientv3.LeaseID, opened f
 }
 
 func (s *Sender) open(ctx context.Context) (*stream, error) {
-	lifetime, cancel := context.WithCancel(s.lifetime)
+	s.mu.Lock()
+	lifetime, cancel := context.WithCancel(s.streams)
+	s.mu.Unlock()
 	defer context.AfterFunc(ctx, cancel)()
 	remote, err := s.client.LeaseKeepAlive(clientv3.WithRequireLeader(lifetime))
 	if err != nil {
@@ -131,6 +157,7 @@ func (s *Sender) exchange(ctx context.Context, st *stream, ids []clientv3.LeaseI
 	stop := context.AfterFunc(ctx, st.close)
 	replies, err := s.roundTrip(st, ids, rpc.CopyOf(ctx))
 	if stop() && err == nil {
+		s.ObserveTerm(replies[len(replies)-1].Term)
 		select {
 		case s.idle <- st:
 			return replies, nil
@@ -165,7 +192,7 @@ func (s *Sender) roundTrip(st *stream, ids []clientv3.LeaseID, request *rpc.Copy
 }
 
 func streamError(err error) error {
-	if errors.Is(err, io.EOF) || status.Code(err) == codes.Canceled {
+	if errors.Is(err, io.EOF) || errors.Is(err, context.Canceled) || status.Code(err) == codes.Canceled {
 		return errStreamClosed
 	}
 	return rpctypes.Error(err)

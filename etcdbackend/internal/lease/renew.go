@@ -64,6 +64,7 @@ func (p *Pool) renew(ctx context.Context, via *keepalives, leases []*Lease) *Ren
 // leader had taken over when the renewal started, and one that takes over afterwards gives every
 // lease its full TTL again.
 func (r *Renewal) Confirm(i int, term uint64) error {
+	r.pool.sender.ObserveTerm(term)
 	<-r.done
 	switch result := r.results[i]; {
 	case result.Err != nil:

@@ -31,7 +31,7 @@ type request struct {
 
 	err   error  // the result of the latest attempt
 	grant *grant // the latest attempt that was sent; earlier ones have ended
-	// leftQueue, if not nil, is closed when the request no longer holds the key's queue lock.
+	// leftQueue, if not nil, is closed when the session in which the request waited holds no more locks.
 	leftQueue chan struct{}
 }
 

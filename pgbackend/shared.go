@@ -20,7 +20,7 @@ const (
 	// an earlier release or has to take turns, so the attempt is delayed and yields to waiters.
 	turnUnsure turn = iota
 	turnMissed      // the key is still busy
-	turnFirst       // the key is free, and the queue lock holds off the other waiters
+	turnFirst       // the key is free, and the waiter's session holds off other requests
 )
 
 // readersRound is a round that one reader waits for all of this Backend's readers of a key. They

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"sync/atomic"
 	"testing"
+	"time"
 
 	"github.com/locker/locker"
 	"github.com/locker/locker/pgbackend/internal/query"
@@ -74,6 +75,42 @@ func TestReaderYieldsBetweenRounds(t *testing.T) {
 	if acquire(t, l, reading(request("k"))); rounds.Load() != 3 {
 		t.Errorf("the reader was admitted after %d rounds, while the writer waited for 3", rounds.Load())
 	}
+}
+
+// A writer that retakes the key in a loop must not pass a reader whose turn has come.
+func TestWriterYieldsToAReaderInTurn(t *testing.T) {
+	t.Parallel()
+	writer := open(t, shared(t))
+	held := acquire(t, writer, request("k"))
+	var released atomic.Bool
+	l := tap(t, shared(t), func(_ *tapped, p []byte) ([]byte, error) {
+		if bytes.Contains(p, []byte("EXECUTE locker_acquire_shared")) && released.Swap(false) {
+			wantHeld(t, writer, "k")
+		}
+		return p, nil
+	})
+	reader := wait(t.Context(), l, reading(request("k")))
+	eventually(t, "the reader waits", func() bool { return waiters(t, writer, "k") > 0 })
+	released.Store(true)
+	release(t, writer, held)
+	release(t, l, granted(t, reader))
+	acquire(t, writer, try("k"))
+}
+
+// In a pool without sessions for records, a writer that waits for readers has the one that they need.
+func TestWaitingWriterLetsRecordsPass(t *testing.T) {
+	t.Parallel()
+	l, other := open(t, shared(t)+"&max_conns=3"), open(t, shared(t))
+	reader := acquire(t, other, reading(request("k")))
+	writer := wait(t.Context(), l, request("k"))
+	eventually(t, "the writer waits", func() bool { return waiters(t, other, "k") > 0 })
+	ctx, cancel := context.WithTimeout(t.Context(), 10*time.Second)
+	defer cancel()
+	if _, err := l.ReadRecord(ctx, "job"); err != nil {
+		t.Error(err)
+	}
+	release(t, other, reader)
+	granted(t, writer)
 }
 
 func TestManyWaitingReaders(t *testing.T) {

@@ -55,7 +55,7 @@ func (b *Backend) wait(ctx context.Context, r *request) error {
 }
 
 // waitThenTry is a round for readers, or for a pool that cannot spare another holder. The waiter's
-// session keeps only the queue lock, which holds others off while a shared session takes the key.
+// session keeps its place, which holds others off while a shared session takes the key.
 func (b *Backend) waitThenTry(ctx context.Context, r *request, slot *pool.Slot, wait string) error {
 	left := make(chan struct{})
 	b.mu.Lock()
@@ -89,7 +89,7 @@ func (b *Backend) waitThenTry(ctx context.Context, r *request, slot *pool.Slot, 
 	return b.takeTurn(ctx, r, t)
 }
 
-// leaveQueue frees the queue lock if the session may hold it, and then the waiter's slot.
+// leaveQueue frees the locks that the session may have kept, and then the waiter's slot.
 func (b *Backend) leaveQueue(ctx context.Context, r *request, slot *pool.Slot, mayHold bool, left chan struct{}) {
 	if mayHold {
 		if err := slot.Send(slot.SQL.LeaveQueue(r.key, r.mode())).Wait(ctx); err != nil {

@@ -181,7 +181,7 @@ func (p *Pool) ReserveWaiter(ctx context.Context, need Need) (_ *Slot, queued in
 	return slot, queued, slot.await(ctx)
 }
 
-// Queued returns the number of callers of ReserveWaiter that wait for a session.
+// Queued returns the number of callers that wait for a waiter's session.
 func (p *Pool) Queued() int {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -204,13 +204,25 @@ func (p *Pool) awaitTurn(ctx context.Context) (err error) {
 	return err
 }
 
+// awaitRecordTurn takes a place in p.records. If that is p.waiters, the caller counts as queued, so
+// that a writer that waits for readers gives up its session.
+func (p *Pool) awaitRecordTurn(ctx context.Context) error {
+	if p.cfg.Records == 0 {
+		return p.awaitTurn(ctx)
+	}
+	select {
+	case p.records <- struct{}{}:
+		return nil
+	case <-ctx.Done():
+		return ctx.Err()
+	}
+}
+
 // Exec runs a statement that may block. Like a waiter, it has a session to itself until the reply,
 // even if ctx ends first. The session need not be able to issue tokens.
 func (p *Pool) Exec(ctx context.Context, sql string) ([]wire.Row, error) {
-	select {
-	case p.records <- struct{}{}:
-	case <-ctx.Done():
-		return nil, ctx.Err()
+	if err := p.awaitRecordTurn(ctx); err != nil {
+		return nil, err
 	}
 	p.mu.Lock()
 	s := p.vacant("record")

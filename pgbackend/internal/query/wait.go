@@ -20,10 +20,11 @@ func (s Statements) prepareWaits() []string {
 			WHEN pg_try_advisory_xact_lock($1) THEN pg_try_advisory_lock($2) END`),
 		s.prepare("keep_queue_shared", `(int8, int8) AS VALUES
 			('`+RowOpen+`', current_setting('locker.turn', true) = 'open'),
-			('`+RowGranted+`', CASE WHEN current_setting('locker.turn', true) = 'waited'
-				THEN pg_try_advisory_lock_shared($2) END)`),
+			('`+RowGranted+`', CASE
+				WHEN current_setting('locker.turn', true) IS DISTINCT FROM 'waited' THEN false
+				WHEN pg_try_advisory_lock_shared($1) THEN pg_try_advisory_lock_shared($2) END)`),
 		s.prepare("unlock", "(int8) AS SELECT pg_advisory_unlock($1)"),
-		s.prepare("unlock_shared", "(int8) AS SELECT pg_advisory_unlock_shared($1)"),
+		s.prepare("unlock_shared", "(int8, int8) AS SELECT pg_advisory_unlock_shared($1), pg_advisory_unlock_shared($2)"),
 	}
 }
 
@@ -70,12 +71,15 @@ func (s Statements) Resume(k Key) string {
 }
 
 // KeepQueue takes the queue lock for the session if it is the waiter's turn. RowGranted says
-// whether it did.
+// whether it did. A reader also keeps the key, because new writers do not yield to a shared queue lock.
 func (s Statements) KeepQueue(k Key, m Mode) string {
 	return fmt.Sprintf("EXECUTE locker_keep_queue%s_%x(%d, %d)", m, s, k.Lock, k.Queue)
 }
 
-// LeaveQueue frees a queue lock that the session has kept.
+// LeaveQueue frees the locks that a waiter's session has kept.
 func (s Statements) LeaveQueue(k Key, m Mode) string {
-	return fmt.Sprintf("EXECUTE locker_unlock%s_%x(%d)", m, s, k.Queue)
+	if m == Shared {
+		return fmt.Sprintf("EXECUTE locker_unlock_shared_%x(%d, %d)", s, k.Lock, k.Queue)
+	}
+	return fmt.Sprintf("EXECUTE locker_unlock_%x(%d)", s, k.Queue)
 }

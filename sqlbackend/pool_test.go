@@ -125,6 +125,22 @@ func TestLockedTableStaysWithinMaxConns(t *testing.T) {
 	})
 }
 
+// The watchdog repeats a statement that it cannot find on the server, which then runs both.
+func TestStatementsAreFoundWithTheSimpleProtocol(t *testing.T) {
+	servertest.Long(t)
+	t.Parallel()
+	d := startPostgres(t)
+	b := open(t, tableURL(servertest.PgBouncer(t, d.server, "transaction"))+"&default_query_exec_mode=simple_protocol", locker.Config{})
+	unlock, inspected := d.lockTable(t), make(chan error, 1)
+	go func() {
+		_, err := b.Inspect(t.Context(), "k")
+		inspected <- err
+	}()
+	servertest.Eventually(t, "the statement is listed with its tag", func() bool { return d.running(t) > 0 })
+	unlock()
+	check(t, servertest.Receive(t, inspected))
+}
+
 // Connections that are made during the outage never get a reply either.
 func TestRecoversAfterSilentFailover(t *testing.T) {
 	servertest.Long(t)

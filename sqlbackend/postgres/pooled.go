@@ -4,6 +4,7 @@ import (
 	"context"
 	"database/sql/driver"
 	"io"
+	"regexp"
 
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/stdlib"
@@ -16,6 +17,8 @@ import (
 type pooledConn struct{ *stdlib.Conn }
 
 var limitLockWait = "SELECT set_config('lock_timeout', '" + opener.LockWait.String() + "', true)"
+
+var leadingComment = regexp.MustCompile(`^/\*.*?\*/ `)
 
 func (c pooledConn) ExecContext(ctx context.Context, query string, args []driver.NamedValue) (driver.Result, error) {
 	r, err := c.send(ctx, query, args)
@@ -33,7 +36,8 @@ func (c pooledConn) send(ctx context.Context, query string, args []driver.NamedV
 	}
 	var batch pgx.Batch
 	r := new(result)
-	batch.Queue(limitLockWait)
+	// The simple protocol joins a batch into one text, which must start with the statement's tag.
+	batch.Queue(leadingComment.FindString(query) + limitLockWait)
 	batch.Queue(query, values...).Query(r.read)
 	return r, c.Conn.Conn().SendBatch(ctx, &batch).Close()
 }

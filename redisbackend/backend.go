@@ -66,7 +66,7 @@ type Backend struct {
 // Calls go through the client and its hooks, without its retries. While the pool is exhausted or
 // silent, renewals and releases use separate connections, so the pool cannot cost a lock. A cluster
 // client only supplies the settings for the Backend's own connections; add hooks to those with
-// ClusterOptions.NewClient.
+// ClusterOptions.NewClient, which runs for each attempt to connect and must not send commands.
 //
 // New refuses a client that may move a key between independent servers, such as a redis.Ring or a
 // redis.MultiDBClient. It contacts the server, and fails if locks cannot work there.

@@ -173,6 +173,35 @@ func TestClusterTLSFarAway(t *testing.T) {
 	release(t, l, acquire(t, l, request("k")))
 }
 
+func TestClusterNewClientDecidesHowToConnect(t *testing.T) {
+	servertest.Long(t)
+	t.Parallel()
+	node := loneCluster(t, 1, servertest.RedisOptions{})
+	dial := func(ctx context.Context, network, addr string) (net.Conn, error) {
+		if addr != "translated:1" {
+			return nil, errors.New("not reachable from here")
+		}
+		return new(net.Dialer).DialContext(ctx, network, node.Addr)
+	}
+	for name, change := range map[string]func(*redis.Options){
+		"address": func(o *redis.Options) { o.Addr = "translated:1" },
+		"dialer": func(o *redis.Options) {
+			o.Dialer = func(ctx context.Context, network, _ string) (net.Conn, error) {
+				return dial(ctx, network, "translated:1")
+			}
+		},
+	} {
+		client := redis.NewClusterClient(&redis.ClusterOptions{
+			Addrs: []string{node.Addr}, Dialer: dial,
+			NewClient: func(o *redis.Options) *redis.Client {
+				change(o)
+				return redis.NewClient(o)
+			},
+		})
+		acquire(t, onClient(t, client), request(name))
+	}
+}
+
 func TestClusterClientCredentials(t *testing.T) {
 	servertest.Long(t)
 	t.Parallel()

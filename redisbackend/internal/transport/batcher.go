@@ -47,6 +47,8 @@ type batcher struct {
 	limit   int
 	timeout time.Duration // for a request in the queue
 	gap     time.Duration // between batches that overlap
+	// borrowed means that connect sends nothing, so its success is no sign of life.
+	borrowed bool
 
 	mu         sync.Mutex
 	queues     [script.CleanUp + 1][]*Request
@@ -217,7 +219,7 @@ func (b *batcher) work(l link) {
 	defer b.mu.Unlock()
 	if !fresh {
 		b.starting = false
-	} else if b.connecting, b.failed = b.connecting-1, err != nil; err == nil {
+	} else if b.connecting, b.failed = b.connecting-1, err != nil; err == nil && !b.borrowed {
 		b.waiting = time.Time{}
 	}
 	switch {

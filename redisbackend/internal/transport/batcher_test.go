@@ -9,6 +9,8 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/redis/go-redis/v9"
+
 	"github.com/locker/locker/internal/backend"
 	"github.com/locker/locker/internal/faketime"
 	"github.com/locker/locker/redisbackend/internal/script"
@@ -70,6 +72,20 @@ func (s *fakeServer) call(ctx context.Context, p script.Priority) *Request {
 func (s *fakeServer) answer() {
 	s.reply <- true
 	synctest.Wait()
+}
+
+func TestNewCallsDoNotHideASilentBorrowedPool(t *testing.T) {
+	faketime.Test(t, func(t *testing.T) {
+		s := newFakeServer(t, width)
+		s.queue.borrowed = Borrow(new(redis.Client), Config{}).queue.borrowed
+		for range 3 {
+			s.call(t.Context(), script.Renewal)
+			time.Sleep(hungAfter / 2)
+		}
+		if !s.Hung() {
+			t.Error("the pool does not count as hung")
+		}
+	})
 }
 
 func TestHungBatchesDelayOthersBriefly(t *testing.T) {

@@ -63,20 +63,6 @@ func (n *Node) connect() (link, error) {
 // features that share state between clients.
 func (n *Node) dial(ctx context.Context) (*conn, *redis.Client, error) {
 	opts := n.cfg.Redis
-	socket, err := dialSocket(ctx, &opts)
-	if err != nil {
-		if err = n.explain(err); !isTLSFailure(err) {
-			err = backend.Unavailable(err)
-		}
-		return nil, nil, err
-	}
-	c := &conn{node: n}
-	opts.Dialer = func(context.Context, string, string) (net.Conn, error) {
-		if c.dials.Add(1) > 1 {
-			_ = socket.Close()
-		}
-		return socket, nil
-	}
 	opts.PoolSize, opts.MinIdleConns, opts.PipelinePoolSize = 1, 0, -1
 	opts.MaxRetries, opts.DialerRetries = -1, 1
 	opts.ContextTimeoutEnabled, opts.ReadTimeout, opts.WriteTimeout = true, -1, -1
@@ -88,24 +74,43 @@ func (n *Node) dial(ctx context.Context) (*conn, *redis.Client, error) {
 		newClient = redis.NewClient
 	}
 	client := newClient(&opts)
+	socket, err := dialSocket(ctx, client.Options()) // NewClient may have changed the address or added TLS
+	if err != nil {
+		_ = client.Close() // it has no connection
+		if err = n.explain(err); !isTLSFailure(err) {
+			err = backend.Unavailable(err)
+		}
+		return nil, nil, err
+	}
 	stop := context.AfterFunc(n.gate.Context(), func() { _ = socket.Close() })
-	c.client, c.closer = client, func() {
+	c := &conn{node: n, client: client, closer: func() {
 		stop()
 		_, _ = socket.Close(), client.Close() // whichever comes second fails
-	}
+	}}
+	client.AddHook(dialHook(func(context.Context, string, string) (net.Conn, error) {
+		if c.dials.Add(1) > 1 {
+			_ = socket.Close()
+		}
+		return socket, nil
+	}))
 	return c, client, nil
 }
 
 func dialSocket(ctx context.Context, opts *redis.Options) (net.Conn, error) {
 	ctx, cancel := context.WithTimeout(ctx, opts.DialTimeout)
 	defer cancel()
-	if opts.Network == "" {
-		opts.Network = "tcp"
-	}
-	if opts.Dialer == nil {
-		opts.Dialer = redis.NewDialer(opts)
-	}
 	return opts.Dialer(ctx, opts.Network, opts.Addr)
+}
+
+// dialHook is a [redis.Hook] that replaces the client's dialer.
+type dialHook redis.DialHook
+
+func (h dialHook) DialHook(redis.DialHook) redis.DialHook { return redis.DialHook(h) }
+
+func (dialHook) ProcessHook(next redis.ProcessHook) redis.ProcessHook { return next }
+
+func (dialHook) ProcessPipelineHook(next redis.ProcessPipelineHook) redis.ProcessPipelineHook {
+	return next
 }
 
 // Subscription is a subscription on a connection of its own.

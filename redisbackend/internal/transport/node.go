@@ -70,6 +70,7 @@ func Borrow(client redis.UniversalClient, cfg Config) *Node {
 func newNode(borrowed redis.UniversalClient, cfg Config) *Node {
 	n := &Node{Addr: cfg.Redis.Addr, cfg: cfg, borrowed: borrowed, gate: backend.NewGate()}
 	n.queue = newBatcher(n.gate, n.connect, cfg.Redis.PoolSize, n.connectTimeout())
+	n.queue.borrowed = borrowed != nil
 	if cfg.Ordered {
 		n.queue.gap = orderedGap
 	}

@@ -7,11 +7,19 @@ import (
 
 	"github.com/locker/locker"
 	"github.com/locker/locker/redisbackend/internal/script"
+	"github.com/locker/locker/redisbackend/internal/topology"
 )
+
+// administer runs an operation that a Client does not retry.
+func (b *Backend) administer(ctx context.Context, op, key string, call func(context.Context) error) error {
+	return b.core.run(ctx, op, key, func(ctx context.Context) error {
+		return topology.Outlast(ctx, b.router, func() error { return call(ctx) })
+	})
+}
 
 // Inspect implements [locker.Inspector].
 func (b *Backend) Inspect(ctx context.Context, key string) (h locker.Holding, err error) {
-	err = b.core.run(ctx, "inspect", key, func(ctx context.Context) error {
+	err = b.administer(ctx, "inspect", key, func(ctx context.Context) error {
 		h, err = b.inspect(ctx, key)
 		return err
 	})
@@ -44,12 +52,13 @@ func (r *Redlock) Inspect(ctx context.Context, key string) (h locker.Holding, er
 
 // Break implements [locker.Breaker]. A connected holder is notified at once.
 func (b *Backend) Break(ctx context.Context, held locker.Holding) error {
-	return b.core.run(ctx, "break", held.Key, func(ctx context.Context) error {
+	stray := false
+	return b.administer(ctx, "break", held.Key, func(ctx context.Context) error {
 		res, err := b.do(ctx, b.core.store.Break(held.Key, "", held.Token).Declare(held.ID))
-		switch {
+		switch stray = stray || res.Stray; {
 		case err != nil || res.Status == script.OK:
 			return err
-		case res.Stray:
+		case stray:
 			return errors.New("the grant has ended, but a reply was lost, so it is unknown whether this call ended it")
 		}
 		return locker.ErrLost
@@ -65,7 +74,7 @@ func (r *Redlock) Break(ctx context.Context, held locker.Holding) error {
 // [Options.Retention]. The next token is still greater, unless the server's clock is set back.
 // The error matches [locker.ErrHeld] if the lock has a holder or waiters.
 func (b *Backend) Forget(ctx context.Context, key string) error {
-	return b.core.run(ctx, "forget", key, func(ctx context.Context) error {
+	return b.administer(ctx, "forget", key, func(ctx context.Context) error {
 		res, err := b.do(ctx, b.core.store.Forget(key))
 		if err == nil && res.Status != script.OK {
 			return &locker.HeldError{Key: key}

@@ -337,11 +337,16 @@ func TestClusterFailover(t *testing.T) {
 				t.Fatal(err)
 			}
 			eventually(t, "a renewal reaches the new primary", func() bool {
+				began := time.Now()
 				err := lock.Extend(t.Context())
 				if err != nil && !errors.Is(err, locker.ErrUnavailable) || err == nil && params != "" {
 					t.Fatalf("extend during the failover: %v", err)
 				}
-				return err == nil || errors.Is(err, transport.ErrReplicas)
+				reached := err == nil || errors.Is(err, transport.ErrReplicas)
+				if took := time.Since(began); !reached && took < transport.Timeout {
+					t.Fatalf("extend gave up after %v: %v", took, err)
+				}
+				return reached
 			})
 			if next, err := cluster.Owner(t.Context(), slot); err != nil || next == owner {
 				t.Fatalf("the slots are those of member %d: %v", next, err)

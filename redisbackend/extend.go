@@ -7,6 +7,7 @@ import (
 
 	"github.com/locker/locker"
 	"github.com/locker/locker/redisbackend/internal/script"
+	"github.com/locker/locker/redisbackend/internal/topology"
 	"github.com/locker/locker/redisbackend/internal/transport"
 )
 
@@ -15,11 +16,15 @@ const batchLimit, redlockBatchLimit = 512, 128
 
 // Extend implements [locker.Locker].
 func (b *Backend) Extend(ctx context.Context, lease locker.Lease) (locker.Lease, error) {
-	result := b.ExtendBatch(ctx, []locker.Lease{lease})[0]
-	return result.Lease, result.Err
+	var result locker.ExtendResult
+	err := topology.Outlast(ctx, b.router, func() error {
+		result = b.ExtendBatch(ctx, []locker.Lease{lease})[0]
+		return result.Err
+	})
+	return result.Lease, err
 }
 
-// ExtendBatch implements [locker.BatchExtender]. It takes one round trip.
+// ExtendBatch implements [locker.BatchExtender]. It takes one round trip, and leaves retries to the caller.
 func (b *Backend) ExtendBatch(ctx context.Context, leases []locker.Lease) []locker.ExtendResult {
 	results, calls := make([]locker.ExtendResult, len(leases)), make([]script.Call, 0, len(leases))
 	for i, lease := range leases {

@@ -104,6 +104,19 @@ func TestStubbornStep(t *testing.T) {
 	s.ends(exitSignal+15, "")
 }
 
+// A process that never got the signal has no reason to exit, so locker must not wait for it.
+func TestStepStartedAfterTheSignal(t *testing.T) {
+	t.Parallel()
+	for _, signal := range []syscall.Signal{syscall.SIGTERM, syscall.SIGHUP} {
+		file := filepath.Join(t.TempDir(), "pid")
+		job := `trap 'sleep 600 & exit 1' TERM HUP; echo $$ >"$0"; while :; do sleep 0.02; done`
+		s := start(t, lockFolder(t), "run", "--grace", "200ms", "--", "sh", "-c", job, file)
+		exists(t, file)
+		signalTo(t, s.Process.Pid, signal)
+		s.ends(1, "")
+	}
+}
+
 // A process that has exited is not waited for, although its stubborn parent never reaps it.
 func TestUnreapedStep(t *testing.T) {
 	t.Parallel()
@@ -171,7 +184,8 @@ func parentOf(t *testing.T, pid string) int {
 
 func TestStepContinuesAfterNormalExit(t *testing.T) {
 	t.Parallel()
-	for _, job := range []string{`sh "$0" &`, `setsid sh "$0" & sleep 0.1; exit 3`} {
+	const afterHangUp = `trap 'setsid sh "$0" & sleep 0.1; exit 0' HUP; kill -HUP $PPID; while :; do sleep 0.02; done`
+	for _, job := range []string{`sh "$0" &`, `setsid sh "$0" & sleep 0.1; exit 3`, afterHangUp} {
 		s, step := startStep(t, lockFolder(t), job, "exit")
 		s.code()
 		time.Sleep(200 * time.Millisecond) // for a watchdog that wrongly fires

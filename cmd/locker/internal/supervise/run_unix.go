@@ -23,6 +23,7 @@ type job struct {
 	tty  *terminal
 
 	interrupt syscall.Signal     // the last termination signal that was forwarded
+	reached   []process          // the job's processes at that time, unless it was SIGTERM
 	ending    bool               // the job was asked to exit or was killed, so nothing may be left behind
 	exiting   map[processID]bool // the processes that were asked to exit and did not ignore it
 	stopped   bool               // Stop has received a value
@@ -145,6 +146,9 @@ func (j *job) forward(s syscall.Signal) {
 	case unix.SIGTERM:
 		j.terminate(0)
 	default:
+		if isTermination(s) {
+			j.reached = j.tree.members()
+		}
 		j.tree.signalGroup(s)
 	}
 	if isTermination(s) {
@@ -182,7 +186,8 @@ func (j *job) killAll() {
 }
 
 // terminate sends SIGTERM, and records the processes that are now expected to exit. If the leader's
-// group has already had another signal, terminate spares the members that act on that one.
+// group has already had another signal, terminate spares the members that act on that one. Those that
+// started after it are not expected to exit.
 func (j *job) terminate(had syscall.Signal) {
 	j.ending = true
 	members := j.tree.members() // before the signal, because a handler may go on to ignore it
@@ -193,6 +198,9 @@ func (j *job) terminate(had syscall.Signal) {
 		inGroup := p.group == j.tree.leader
 		switch {
 		case inGroup && had != 0 && !p.ignores(had):
+			if j.startedAfterInterrupt(p) {
+				continue
+			}
 		case p.ignores(unix.SIGTERM), p.nested: // a nested supervisor forwards the signal itself
 			continue
 		case !inGroup || had != 0, p.leftGroup():
@@ -202,9 +210,16 @@ func (j *job) terminate(had syscall.Signal) {
 	}
 }
 
+func (j *job) startedAfterInterrupt(p process) bool {
+	return j.interrupt != 0 && !slices.ContainsFunc(j.reached, func(q process) bool { return q.processID == p.processID })
+}
+
 // leaderExited ends the rest of the job, unless the leader has exited of its own accord.
 func (j *job) leaderExited(status unix.WaitStatus) {
 	had := j.interrupt
+	if status.Exited() && status.ExitStatus() == 0 {
+		had = 0 // it has outlived the signal, as under nohup
+	}
 	if status.Signaled() && slices.Contains([]syscall.Signal{unix.SIGHUP, unix.SIGINT, unix.SIGQUIT}, status.Signal()) {
 		had = cmp.Or(had, status.Signal()) // the terminal sends these to the whole group
 	}

@@ -13,8 +13,8 @@ import (
 )
 
 // watchdog is a shell that kills the job if locker dies, which it detects as the end of a pipe. The
-// parent-death signal would reach only the leader. The shell has its own process group, because
-// stopping it between fork and exec would block locker.
+// parent-death signal would reach only the leader. The shell has its own session, in which the
+// kernel discards a SIGTSTP that arrived during the fork. A stop before exec would block locker.
 type watchdog struct {
 	shell *exec.Cmd
 	alive io.WriteCloser
@@ -50,7 +50,7 @@ func newWatchdog(group int, m mark) *watchdog {
 	shell := exec.Command("/bin/sh", "-c", watchdogScript, strconv.Itoa(group), fmt.Sprint(m)) //nolint:noctx // it must outlive locker
 	shell.Env = []string{"PATH=/usr/bin:/bin:" + os.Getenv("PATH")}
 	shell.Stdin = r
-	shell.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
+	shell.SysProcAttr = &syscall.SysProcAttr{Setsid: true}
 	defer mark(0).apply()() // the watchdog of an enclosing job must not kill this one before its work is done
 	if err := shell.Start(); err != nil {
 		_ = w.Close()

@@ -199,6 +199,7 @@ func TestAcceptedInput(t *testing.T) {
 		{`LOCKER_URL= locker run --key locker-test-$$ true`, 0, "", "local to this host"},
 
 		{`locker run --key -s --holder -s --extra-key --shared printenv LOCKER_KEY`, 0, "-s\n", ""},
+		{`locker run --key -record --holder -verbose printenv LOCKER_KEY`, 0, "-record\n", ""},
 		{`locker run --key k echo -s --shared`, 0, "-s --shared\n", ""},
 
 		{`locker show ''`, 64, "", "the key is empty"},

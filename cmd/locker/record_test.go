@@ -206,6 +206,23 @@ func TestCheckpointDuringStall(t *testing.T) {
 	j.prints(run+`true`, 0, "recovered\n")
 }
 
+// The server records the success when it resumes, so the next run would not redo what --on-lost undid.
+func TestUnconfirmedSuccessIsNotUndone(t *testing.T) {
+	servertest.Long(t)
+	t.Parallel()
+	j, server := newRecorded(t), servertest.Redis(t, servertest.RedisOptions{Private: true})
+	j.write("job", `echo $$ >pid; until [ -e stalled ]; do sleep 0.05; done`)
+	s := j.start(`locker run --url ` + server.URL + ` --key k --ttl 5s --grace 100ms --once-per 100000d --on-lost 'echo undo' sh job`)
+	j.await("pid")
+	if err := server.Pause(t.Context()); err != nil {
+		t.Fatal(err)
+	}
+	j.write("stalled", "")
+	if s.ends(exitUnavailable, "may not have been recorded"); s.out.Len() > 0 {
+		t.Errorf("got %q, want no compensation", &s.out)
+	}
+}
+
 func TestNestedRecords(t *testing.T) {
 	t.Parallel()
 	j := newRecorded(t)

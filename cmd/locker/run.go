@@ -32,7 +32,7 @@ type job struct {
 	started bool           // the command has been started
 
 	recordEnv map[string]string // the variables that describe a recorded run
-	succeeded bool              // a success has been recorded
+	succeeded bool              // a success has been recorded, or may have been
 }
 
 func newJob(o runOptions) *job {
@@ -139,8 +139,8 @@ func (j *job) hold(ctx context.Context, client *locker.Client) error {
 		return context.Cause(ctx)
 	case j.locks == nil:
 		return j.notAcquired(err)
-	case j.succeeded: // a later loss must not undo the work
-		return nil
+	case j.succeeded: // the next run may skip the period, so a later loss must not undo the work
+		return j.exit.status
 	case j.exit.err != nil:
 		return cannotRun(j.exit.program, j.exit.err, "")
 	case compensated:

@@ -41,7 +41,7 @@ var reservedKeys = []string{"url", "key", "ttl", "wait", "no-wait", "max-hold", 
 
 // ordinaryValues are the flags that any flag takes as its value. Every new flag of run belongs here,
 // because an existing command line may use its name as a value.
-var ordinaryValues = []string{"shared", "s"}
+var ordinaryValues = []string{"shared", "s", "record", "recover", "once-per", "time-zone", "verbose"}
 
 // checkValues detects a flag that has consumed the next one, as in "--key $UNSET --no-wait".
 func (c commandLine) checkValues() error {

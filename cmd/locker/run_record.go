@@ -96,10 +96,12 @@ func (j *job) runRecorded(ctx context.Context, client *locker.Client) {
 	ctx, interrupt := context.WithCancelCause(ctx)
 	defer interrupt(nil)
 	stopSignals := j.handleSignals(interrupt)
-	spec := jobs.Job{Key: j.key, Period: j.period}
+	spec, finished := jobs.Job{Key: j.key, Period: j.period}, false
 	spec.Work = func(ctx context.Context, run *jobs.Run) error {
 		stopSignals()
-		return j.step(ctx, run, j.runProgram)
+		err := j.step(ctx, run, j.runProgram)
+		finished = err == nil
+		return err
 	}
 	if j.recovery != "" {
 		spec.Recover = func(ctx context.Context, run *jobs.Run) error {
@@ -111,8 +113,9 @@ func (j *job) runRecorded(ctx context.Context, client *locker.Client) {
 	err := spec.DoLocked(ctx, client, j.locks[0])
 	stopSignals()
 
-	j.succeeded = err == nil
+	j.succeeded = err == nil || finished && isOutage(err)
 	switch {
+	case err == nil:
 	case j.exit.status != nil:
 		if !j.started && j.valid() && j.exit.expiring == nil {
 			printMessage("--recover did not succeed (%v); %s was not started", j.exit.status, j.program())

@@ -143,9 +143,18 @@ func (n *nemesis) strike(ctx context.Context) error {
 		})
 		return p.signal(syscall.SIGSTOP)
 	default:
-		n.strikeLink(worker, []string{"cut", "hang", "delay", "reset"}[n.luck.IntN(4)], d)
+		n.strikeLink(worker, n.linkFault(), d)
 	}
 	return nil
+}
+
+// linkFault chooses a network fault. Each occurs once before any is repeated, so that a short run has them all.
+func (n *nemesis) linkFault() string {
+	faults := []string{"cut", "hang", "delay", "reset"}
+	if i := slices.IndexFunc(faults, func(fault string) bool { return n.faults[fault] == 0 }); i >= 0 {
+		return faults[i]
+	}
+	return faults[n.luck.IntN(len(faults))]
 }
 
 // strikeLink injects a fault into a worker's network.

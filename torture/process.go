@@ -44,9 +44,8 @@ func (r *run) start(worker, life int) error {
 	p := &process{worker: worker, life: life, gone: make(chan struct{}), cmd: exec.CommandContext(context.Background(), program)}
 	p.cmd.Env = append(os.Environ(), workerJob+"="+string(text))
 	p.cmd.Stderr = r.stderr
-	// Its own process group keeps Ctrl-C from the worker. If this program is killed, the kernel
-	// ends the stopped workers, and the others exit when their input closes.
-	p.cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
+	p.cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true} // keeps Ctrl-C from the worker
+	dieWithParent(p.cmd.SysProcAttr)
 	in, err := p.cmd.StdinPipe()
 	if err != nil {
 		return err

@@ -125,6 +125,9 @@ func TestPlantedStoreBugsAreCaught(t *testing.T) {
 			t.Parallel()
 			h := kvHarness(t, planted.bug)
 			h.StrictLoad, h.Soak = true, recordLifetime+2*time.Second
+			if planted.bug == comparesContent {
+				h.TTL = 4 * time.Second // the renewal must start in the last eighth of the TTL
+			}
 			s := newTestSuite(t, h)
 			s.late = func(time.Time) time.Duration { return 0 } // one failure is enough
 			s.runChecks(t.Context(), checksNamed(t, planted.check), func(r Result) {

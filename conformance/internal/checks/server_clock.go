@@ -86,7 +86,8 @@ func serverDecidesExpiry(t *trial) {
 	holder, _ := t.open()
 	control, _ := t.open()
 	t.warm(control)
-	t.parallel(samples, func(int) {
+	t.parallel(samples, func(i int) {
+		t.pass(time.Duration(i) * 3 * latency) // so that one stall cannot blur every sample
 		observer, net := t.open()
 		t.warm(observer)
 		net.Delay(latency, latency)

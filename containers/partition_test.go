@@ -147,14 +147,15 @@ func takeOver(t *testing.T, observer locker.Locker, key string) (lease locker.Le
 		ctx, cancel := context.WithTimeout(t.Context(), 2*time.Second)
 		lease, err := observer.Acquire(ctx, req)
 		granted := time.Now()
+		cancel()
 		if err == nil {
-			cancel()
 			return lease, granted
 		}
 		if !errors.Is(err, locker.ErrHeld) {
+			ctx, cancel := context.WithTimeout(t.Context(), 2*time.Second)
 			_ = observer.Release(ctx, locker.Lease{Key: key, ID: req.ID}) // a grant whose answer was lost would stand in the way
+			cancel()
 		}
-		cancel()
 		if granted.After(end) {
 			t.Fatalf("the lock of a client that reaches a minority only is not granted to another: %v", err)
 		}

@@ -23,10 +23,13 @@ func twoLinks(t *testing.T, server *servertest.Server) (b *redisbackend.Backend,
 	t.Helper()
 	first, second := conformance.NewNetwork(), conformance.NewNetwork()
 	t.Cleanup(func() { _ = errors.Join(first.Close(), second.Close()) })
-	var switched atomic.Bool
+	var dialed, switched atomic.Bool
 	b = openConfig(t, server.URL, locker.Config{Dial: func(ctx context.Context, network, addr string) (net.Conn, error) {
-		if switched.Load() {
+		switch {
+		case switched.Load():
 			return second.DialContext(ctx, network, addr)
+		case dialed.Swap(true): // the pool may dial a spare, which would share the fault
+			return nil, errors.New("the first network carries only one connection")
 		}
 		return first.DialContext(ctx, network, addr)
 	}})

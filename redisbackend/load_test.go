@@ -71,13 +71,13 @@ func TestFullServerCannotRecordAWithdrawal(t *testing.T) {
 	server := start(t)
 	b, link, useSecond := twoLinks(t, server)
 	link.Hold()
-	useSecond()
 	req := try("k")
 	ctx, cancel := context.WithTimeout(t.Context(), time.Second)
 	defer cancel()
 	if _, err := b.Acquire(ctx, req); err == nil || errors.Is(err, locker.ErrRefused) {
 		t.Fatalf("Acquire with its request in flight: %v", err)
 	}
+	useSecond()
 	do(t, server, "config", "set", "maxmemory", "1")
 	if err := b.Release(t.Context(), cleanUp(req)); !errors.Is(err, locker.ErrUnavailable) {
 		t.Errorf("withdrawal on the full server: %v, want ErrUnavailable", err)

@@ -358,7 +358,7 @@ func TestImpatientWaitersPassADeadOne(t *testing.T) {
 	for i, impatient := range lockers {
 		go func() {
 			time.Sleep(time.Duration(i) * 70 * time.Millisecond) // so that one of them always waits
-			for time.Since(released) < 2*limit {
+			for t.Context().Err() == nil && time.Since(released) < 2*limit {
 				ctx, cancel := context.WithTimeout(t.Context(), 210*time.Millisecond)
 				req := request("k")
 				_, err := impatient.Acquire(ctx, req)

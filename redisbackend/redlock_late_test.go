@@ -185,8 +185,8 @@ func TestRedlockTellsOfALossBeforeTheSubscription(t *testing.T) {
 	if err := other.(locker.Breaker).Break(t.Context(), locker.Holding{Key: "k", Token: lease.Token}); err != nil {
 		t.Fatal(err)
 	}
-	link.Heal()
 	link.Reset()
+	link.Heal()
 	select {
 	case <-lost:
 	case <-time.After(5 * time.Second):

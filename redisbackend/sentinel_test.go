@@ -387,20 +387,19 @@ func TestSentinelIsolatedPrimary(t *testing.T) {
 				t.Fatal(err)
 			}
 			old := group.Members[primary]
-			isolated := make(chan struct{})
+			isolated, link := make(chan struct{}), linkTo(group)
 			dial := func(ctx context.Context, network, addr string) (net.Conn, error) {
-				var d net.Dialer
 				select {
 				case <-isolated:
 					if addr == old.Addr {
-						return d.DialContext(ctx, "unix", old.Socket)
+						return link.dial(ctx, "unix", old.Socket)
 					}
 					if !c.sentinels {
 						return nil, errors.New("the other side of a partition")
 					}
 				default:
 				}
-				return d.DialContext(ctx, network, addr)
+				return link.dial(ctx, network, addr)
 			}
 			l := openConfig(t, group.URL+c.params, locker.Config{Dial: dial})
 			if early := l.Capabilities().EarlyFree; early&locker.EarlyFreeFailover != 0 != (c.params != "?replicas=2") {
@@ -417,6 +416,9 @@ func TestSentinelIsolatedPrimary(t *testing.T) {
 			}
 
 			close(isolated)
+			if !c.sentinels {
+				link.vanish() // the open connections would still announce the failover
+			}
 			if err := group.Isolate(t.Context(), primary); err != nil {
 				t.Fatal(err)
 			}

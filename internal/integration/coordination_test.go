@@ -22,9 +22,10 @@ func (f fixture) partition() {
 	f.Cleanup(func() { heal(f.net) })
 }
 
+// heal resets the connections first, so that the reset cannot end a lock that is granted afterwards.
 func heal(net *conformance.Network) {
-	net.Heal()
 	net.Reset()
+	net.Heal()
 }
 
 func TestPartitionedReaderExpiresAlone(t *testing.T) {

@@ -13,10 +13,7 @@ import (
 
 func TestPartition(t *testing.T) {
 	eachServer(t, func(f fixture) {
-		surviveOutage(f, func() { f.net.Cut() }, func() {
-			f.net.Heal()
-			f.net.Reset()
-		})
+		surviveOutage(f, func() { f.net.Cut() }, func() { heal(f.net) })
 	})
 }
 

@@ -77,8 +77,7 @@ func StartRedisCluster(ctx context.Context, opts ClusterOptions) (*RedisCluster,
 				if err == nil {
 					c.Members[i], err = startConfigured(ctx, program, password, cert, clusterConfig(password, port, i, c.proxyPorts[i]))
 				}
-				// Another process may have taken the port before the server could listen on it.
-				if err == nil || isFree(ctx, port) || try == tries {
+				if err == nil || !wasTaken(ctx, port, err) || try == tries {
 					break
 				}
 			}

@@ -95,8 +95,7 @@ func start(ctx context.Context, k kind) (*Server, error) {
 		if err == nil {
 			return s, nil
 		}
-		// Another process may have taken the port before the server could listen on it.
-		retry := s.current != nil && s.current.ended() && !isFree(ctx, port) && try < tries
+		retry := s.current != nil && s.current.ended() && wasTaken(ctx, port, err) && try < tries
 		if err = errors.Join(s.fail("start", err), s.Stop()); !retry {
 			return nil, err
 		}
@@ -124,6 +123,12 @@ var (
 func isFree(ctx context.Context, port int) bool {
 	l, err := new(net.ListenConfig).Listen(ctx, "tcp", net.JoinHostPort("127.0.0.1", strconv.Itoa(port)))
 	return err == nil && l.Close() == nil
+}
+
+// wasTaken reports whether a server failed to start because another process had its port. The port
+// may be free again, because a forked process keeps a copy of isFree's listener only until it execs.
+func wasTaken(ctx context.Context, port int, err error) bool {
+	return strings.Contains(strings.ToLower(err.Error()), "address already in use") || !isFree(ctx, port)
 }
 
 // prepare creates an empty data directory and the server's other files.

@@ -157,7 +157,9 @@ func (s *Sender) exchange(ctx context.Context, st *stream, ids []clientv3.LeaseI
 	stop := context.AfterFunc(ctx, st.close)
 	replies, err := s.roundTrip(st, ids, rpc.CopyOf(ctx))
 	if stop() && err == nil {
-		s.ObserveTerm(replies[len(replies)-1].Term)
+		for _, reply := range replies { // none if all callers have left the batch
+			s.ObserveTerm(reply.Term)
+		}
 		select {
 		case s.idle <- st:
 			return replies, nil

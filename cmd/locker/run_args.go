@@ -39,7 +39,7 @@ func (c commandLine) checkRun() error {
 // word, such as "-n", may be the key of an existing lock.
 var reservedKeys = []string{"url", "key", "ttl", "wait", "no-wait", "max-hold", "grace", "on-lost", "help", "h"}
 
-// ordinaryValues are the flags that any flag takes as its value. Every new flag of run belongs here,
+// ordinaryValues are the flags that older flags take as their value. Every new flag of run belongs here,
 // because an existing command line may use its name as a value.
 var ordinaryValues = []string{"shared", "s", "record", "recover", "once-per", "time-zone", "verbose"}
 
@@ -50,7 +50,8 @@ func (c commandLine) checkValues() error {
 			continue
 		}
 		value, name := *o.value, flagName(*o.value)
-		isFlag := strings.HasPrefix(value, "-") && c.lookup(name) != nil && !slices.Contains(ordinaryValues, name)
+		ordinary := slices.Contains(ordinaryValues, name) && !slices.Contains(ordinaryValues, flagName(o.word))
+		isFlag := strings.HasPrefix(value, "-") && c.lookup(name) != nil && !ordinary
 		switch {
 		case isFlag && o.is("key") && !slices.Contains(reservedKeys, name):
 			warn("locking the key %[1]q, which is also a flag; write --key=%[1]s to confirm", value)

@@ -70,7 +70,7 @@ func TestBatchLosesOnlyTheLostLock(t *testing.T) {
 	})
 }
 
-func TestReleaseDuringABatchIsNoFailedRenewal(t *testing.T) {
+func TestReleaseDuringBatchReportsNoFailure(t *testing.T) {
 	bubble(t, func(t *testing.T) {
 		b := &batching{spy: newSpy(t)}
 		b.on("extend", first(travels(100*time.Millisecond, 0)))

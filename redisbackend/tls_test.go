@@ -2,12 +2,16 @@ package redisbackend_test
 
 import (
 	"bytes"
+	"crypto/tls"
+	"crypto/x509"
 	"errors"
 	"os"
 	"path/filepath"
 	"strings"
 	"testing"
 	"time"
+
+	"github.com/redis/go-redis/v9"
 
 	"github.com/locker/locker"
 	"github.com/locker/locker/internal/servertest"
@@ -50,6 +54,27 @@ func TestClusterTLS(t *testing.T) {
 	t.Parallel()
 	cluster := servertest.Cluster(t, servertest.ClusterOptions{TLS: true})
 	overTLS(t, cluster.URL, "?ca="+certOf(cluster.Members[0]))
+}
+
+// The connection must not start in clear text if only the factory of a cluster client asks for TLS.
+func TestClusterNewClientAddsTLS(t *testing.T) {
+	servertest.Long(t)
+	t.Parallel()
+	node := servertest.Cluster(t, servertest.ClusterOptions{TLS: true}).Members[0]
+	cert, err := os.ReadFile(certOf(node))
+	if err != nil {
+		t.Fatal(err)
+	}
+	roots := x509.NewCertPool()
+	roots.AppendCertsFromPEM(cert)
+	client := redis.NewClusterClient(&redis.ClusterOptions{
+		Addrs: []string{node.Addr},
+		NewClient: func(o *redis.Options) *redis.Client {
+			o.TLSConfig = &tls.Config{RootCAs: roots, MinVersion: tls.VersionTLS12}
+			return redis.NewClient(o)
+		},
+	})
+	acquire(t, onClient(t, client), request("k"))
 }
 
 func TestRedlockTLS(t *testing.T) {

@@ -206,7 +206,7 @@ func TestCheckpointDuringStall(t *testing.T) {
 	j.prints(run+`true`, 0, "recovered\n")
 }
 
-// The server records the success when it resumes, so the next run would not redo what --on-lost undid.
+// The server may record the success when it resumes. The next run would then not redo what --on-lost undid.
 func TestUnconfirmedSuccessIsNotUndone(t *testing.T) {
 	servertest.Long(t)
 	t.Parallel()

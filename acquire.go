@@ -139,7 +139,8 @@ func (c *Client) attempt(ctx, wait context.Context, name string, slot int, s *se
 	case turn:
 		c.queue.pass(key)
 	}
-	if refused := errors.Is(err, ErrRefused) || s.noWait && isPlainlyHeld(err) && wait.Err() == nil; granted || !refused {
+	refused := errors.Is(err, ErrRefused) && refuses(c.locker) || s.noWait && isPlainlyHeld(err) && wait.Err() == nil
+	if granted || !refused {
 		class := cleanupClass{shard: c.renewer.shard(Lease{Key: req.Key, ID: req.ID})}
 		c.cleanups.add(ctx, class, s.releaseTimeout, func(ctx context.Context) { c.withdraw(ctx, req, s) })
 	}

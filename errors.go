@@ -14,9 +14,9 @@ var (
 	// ErrUnavailable means that the server could not be reached or cannot serve requests for now,
 	// as during a restart or a failover. The same call may succeed later.
 	ErrUnavailable = errors.New("locker: server unavailable")
-	// ErrRefused is for backends. It tells a Client that one call of Locker.Acquire left nothing to
-	// withdraw: the request was never sent, or the server rejected it. Programs should not test for
-	// it, because a Client's error can combine several calls.
+	// ErrRefused is for backends. It means that a request was never sent, or that the server
+	// rejected it; see [Refuser]. Programs should not test for it, because a Client's error can
+	// combine several calls.
 	ErrRefused = errors.New("locker: request refused")
 	// ErrLost means that a lock ended without being released. See [LostError].
 	ErrLost = errors.New("locker: lock lost")

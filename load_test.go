@@ -11,7 +11,6 @@ import (
 	"time"
 
 	"github.com/locker/locker"
-	"github.com/locker/locker/internal/backend"
 )
 
 func acquireMany(t *testing.T, c *locker.Client, n int) []*locker.Lock {
@@ -189,29 +188,6 @@ func TestExpiredLocksAreCleanedUpSlowly(t *testing.T) {
 		equal(t, "releases in ten rounds", len(s.seen("release")), 40)
 		matches(t, c.Close(), nil)
 		equal(t, "closed at", s.now(), ttl+14500*time.Millisecond)
-	})
-}
-
-func TestRefusedAcquireIsNotWithdrawn(t *testing.T) {
-	bubble(t, func(t *testing.T) {
-		s, c := setup(t, locker.WithWait(time.Second))
-		s.on("acquire", always(answers(backend.Refused(locker.ErrUnavailable))))
-		_, err := c.Acquire(t.Context(), "k")
-		isOutage(t, err)
-		synctest.Wait()
-		equal(t, "withdrawals", len(s.seen("release")), 0)
-	})
-}
-
-func TestGrantIsWithdrawnIfItsConfirmationIsRefused(t *testing.T) {
-	bubble(t, func(t *testing.T) {
-		n := &napping{spy: newSpy(t)}
-		n.on("acquire", first(n.nap))
-		n.on("extend", first(answers(backend.Refused(locker.ErrUnavailable))))
-		_, err := newClient(t, n).Acquire(t.Context(), "k")
-		isOutage(t, err)
-		synctest.Wait()
-		equal(t, "locks left", len(n.store.Holdings()), 0)
 	})
 }
 

@@ -119,9 +119,8 @@ type Locker interface {
 	// If ctx ends the wait, the error matches ctx's error, and also ErrHeld if the key was found
 	// held. Acquire never returns ErrLost.
 	//
-	// An error SHOULD match ErrRefused if nothing that the call sent has taken or can still take
-	// effect, and MUST NOT match it otherwise. After any other error but an unwrapped ErrHeld or
-	// *HeldError, the request may have been granted or queued. The caller then either retries
+	// After any error but an unwrapped ErrHeld or *HeldError, or ErrRefused from a [Refuser], the
+	// request may have been granted or queued. The caller then either retries
 	// Release(Lease{Key, ID}) until the server replies, as Client does, or lets the request expire.
 	Acquire(ctx context.Context, req Request) (Lease, error)
 

@@ -16,6 +16,9 @@ const slowReply = time.Second
 
 var errFinished = errors.New("the request was released or withdrawn: retry with a new ID")
 
+// RefusesFor implements [locker.Refuser].
+func (b *Backend) RefusesFor(l locker.Locker) bool { return l == b }
+
 // Acquire implements [locker.Locker].
 func (b *Backend) Acquire(ctx context.Context, req locker.Request) (lease locker.Lease, err error) {
 	err = b.call(ctx, "acquire", req.Key, func(ctx context.Context) error {

@@ -227,6 +227,9 @@ func TestOnlyUnknownOutcomesNeedWithdrawal(t *testing.T) {
 		defer cancel()
 		_, err := f.b.Acquire(ctx, request("k"))
 		f.want(err, locker.ErrRefused)
+		if !f.b.RefusesFor(f.b) {
+			f.Error("a Client would withdraw the refused request")
+		}
 	})
 }
 

@@ -12,6 +12,9 @@ import (
 	"github.com/locker/locker/internal/backend"
 )
 
+// RefusesFor implements [locker.Refuser].
+func (b *Backend) RefusesFor(l locker.Locker) bool { return l == b }
+
 // Acquire implements [locker.Locker].
 func (b *Backend) Acquire(ctx context.Context, req locker.Request) (held locker.Lease, err error) {
 	if err := req.Validate(); err != nil {

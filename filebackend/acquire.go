@@ -11,6 +11,9 @@ import (
 
 var errWithdrawn = errors.New("the request was already released or withdrawn; use a new ID")
 
+// RefusesFor implements [locker.Refuser].
+func (b *Backend) RefusesFor(l locker.Locker) bool { return l == b }
+
 // Acquire implements [locker.Locker].
 func (b *Backend) Acquire(ctx context.Context, req locker.Request) (lease locker.Lease, err error) {
 	err = b.call(ctx, "acquire", req.Key, func(ctx context.Context) error {

@@ -93,6 +93,9 @@ func TestRetryAfter(t *testing.T) {
 		if _, err := b.Acquire(t.Context(), request("b", "2")); !errors.Is(err, locker.ErrUnavailable) || !errors.Is(err, locker.ErrRefused) {
 			t.Errorf("Acquire after two 429s = %v, want ErrUnavailable and ErrRefused", err)
 		}
+		if !b.RefusesFor(b) {
+			t.Error("a Client would withdraw the refused request")
+		}
 		hurried, cancel := context.WithTimeout(t.Context(), time.Second)
 		defer cancel()
 		if _, err := b.Inspect(hurried, "a"); !errors.Is(err, locker.ErrUnavailable) {

@@ -92,3 +92,6 @@ func open(ctx context.Context, client *http.Client, server string, opts Options,
 	}
 	return b, nil
 }
+
+// RefusesFor implements [locker.Refuser].
+func (b *Backend) RefusesFor(l locker.Locker) bool { return l == b }

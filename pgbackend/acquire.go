@@ -46,6 +46,9 @@ func (r *request) mode() query.Mode {
 
 func (r *request) held() error { return &locker.HeldError{Key: r.Key} }
 
+// RefusesFor implements [locker.Refuser].
+func (b *Backend) RefusesFor(l locker.Locker) bool { return l == b }
+
 // Acquire implements [locker.Locker].
 func (b *Backend) Acquire(ctx context.Context, req locker.Request) (lease locker.Lease, err error) {
 	if err := req.Validate(); err != nil {

@@ -16,6 +16,9 @@ import (
 // fastPollTime is how long a waiter polls quickly after it has missed a wake-up and lost its place.
 const fastPollTime = 5 * time.Second
 
+// RefusesFor implements [locker.Refuser].
+func (b *Backend) RefusesFor(l locker.Locker) bool { return l == b }
+
 // Acquire implements [locker.Locker].
 func (b *Backend) Acquire(ctx context.Context, req locker.Request) (locker.Lease, error) {
 	if err := b.core.admit(ctx, req); err != nil {
@@ -72,6 +75,9 @@ func (w *waiter) poll(ctx context.Context, mode script.Mode) (waiting.Outcome, e
 	held := &locker.HeldError{Key: w.req.Key, Holder: res.Label, Remaining: res.Remaining}
 	return waiting.Outcome{Refusal: held, Delay: delay, Stray: res.Stray}, nil
 }
+
+// RefusesFor implements [locker.Refuser].
+func (r *Redlock) RefusesFor(l locker.Locker) bool { return l == r }
 
 // Acquire implements [locker.Locker].
 func (r *Redlock) Acquire(ctx context.Context, req locker.Request) (locker.Lease, error) {

@@ -27,6 +27,9 @@ func TestFullServerStaysAsItIs(t *testing.T) {
 	t.Parallel()
 	group := servertest.RedisServers(t, 3)
 	for name, l := range map[string]locker.Locker{"one": open(t, group.Members[0].URL), "redlock": redlock(t, group, "")} {
+		if r, ok := l.(locker.Refuser); !ok || !r.RefusesFor(l) {
+			t.Errorf("%s: a Client would withdraw refused requests", name)
+		}
 		admin := direct(t, group.Members[0])
 		for _, server := range group.Members {
 			do(t, server, "config", "set", "maxmemory", "1")

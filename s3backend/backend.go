@@ -97,5 +97,8 @@ func newBackend(ctx context.Context, client *s3.Client, bucket string, opts Opti
 	return &Backend{Backend: cas, store: s}, nil
 }
 
+// RefusesFor implements [locker.Refuser].
+func (b *Backend) RefusesFor(l locker.Locker) bool { return l == b }
+
 // validDir rejects names that gateways and proxies would rewrite, or that leave no room for a hash.
 func validDir(dir string) bool { return fs.ValidPath(dir+"name") && len(dir) <= 900+len("/locks/") }

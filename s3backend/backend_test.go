@@ -166,6 +166,9 @@ func TestErrorsOfGrant(t *testing.T) {
 	m := startMock(t)
 	b := open(t, m.url)
 	want(t, b.Release(t.Context(), acquire(t, b, "k")), nil)
+	if !b.RefusesFor(b) {
+		t.Error("a Client would withdraw refused requests")
+	}
 	for _, c := range []struct {
 		status               int
 		code, text           string

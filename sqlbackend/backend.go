@@ -85,6 +85,9 @@ func open(ctx context.Context, s *store, dialect Dialect, opts Options) (*Backen
 	return &Backend{Backend: cas, store: s}, nil
 }
 
+// RefusesFor implements [locker.Refuser].
+func (b *Backend) RefusesFor(l locker.Locker) bool { return l == b }
+
 // BatchLimit implements [locker.BatchExtender].
 func (b *Backend) BatchLimit(l locker.Locker) int {
 	if l != locker.Locker(b) {

@@ -58,8 +58,8 @@ func (d database) testDemotedPrimary(t *testing.T) {
 	}
 	wantOutage(t, b.Release(ctx, leases[0]))
 	_, err := b.Acquire(ctx, request("c"))
-	if wantOutage(t, err); !errors.Is(err, locker.ErrRefused) {
-		t.Errorf("got %v, want ErrRefused", err)
+	if wantOutage(t, err); !errors.Is(err, locker.ErrRefused) || !b.RefusesFor(b) {
+		t.Errorf("got %v, want ErrRefused from a Refuser", err)
 	}
 	_, err = locker.Open(ctx, d.url+"&table=demoted")
 	wantOutage(t, err)

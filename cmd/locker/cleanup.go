@@ -25,6 +25,13 @@ func (r keyRecorder) Acquire(ctx context.Context, req locker.Request) (locker.Le
 	return r.Locker.Acquire(ctx, req)
 }
 
+// RefusesFor lets the suite check the backend's refusals.
+func (r keyRecorder) RefusesFor(l locker.Locker) bool {
+	refuser, ok := r.Locker.(locker.Refuser)
+	outermost, _ := l.(keyRecorder)
+	return ok && outermost.used == r.used && refuser.RefusesFor(r.Locker)
+}
+
 // BatchLimit lets a Client batch its renewals, as it would without the recorder.
 func (r keyRecorder) BatchLimit(l locker.Locker) int {
 	batcher, ok := locker.As[locker.BatchExtender](r.Locker)

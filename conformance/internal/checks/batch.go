@@ -129,15 +129,10 @@ func extendBatch(t *trial) {
 
 // batchesStayWithReceiver verifies that a type which embeds l, or a Locker inside it, gets no batches.
 func (t *trial) batchesStayWithReceiver(l locker.Locker) {
-	for l != nil {
-		if b, ok := l.(locker.BatchExtender); ok && b.BatchLimit(&struct{ locker.Locker }{l}) != 0 {
-			t.Errorf(Hygiene, "%T.BatchLimit is not 0 for a Locker that embeds it, whose Extend would be bypassed", l)
+	for layer := range layers(l) {
+		if b, ok := layer.(locker.BatchExtender); ok && b.BatchLimit(&struct{ locker.Locker }{layer}) != 0 {
+			t.Errorf(Hygiene, "%T.BatchLimit is not 0 for a Locker that embeds it, whose Extend would be bypassed", layer)
 		}
-		wrapper, ok := l.(interface{ Unwrap() locker.Locker })
-		if !ok {
-			return
-		}
-		l = wrapper.Unwrap()
 	}
 }
 

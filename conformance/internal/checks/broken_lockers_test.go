@@ -50,6 +50,7 @@ var brokenLockers = []faultyLocker{
 	{name: "polls without ever yielding", checks: []string{"load-starvation"}, client: polls(func(int) time.Duration { return 5 * time.Second }), promises: notFair},
 	{name: "resends renewals", checks: []string{"load-stall"}, client: always(resendsRenewals)},
 	{name: "every error is a refusal", checks: []string{"errors-are-not-answers", "refused-wait"}, client: always(alwaysRefused)},
+	{name: "refuses for anyone", checks: []string{"refused-wait"}, client: always(refusesForAnyone)},
 	{name: "the timer is set after the grant", checks: []string{"abandoned-acquire"}, client: always(timerAfterGrant)},
 	{name: "hides a cancellation", checks: []string{"cancel-blocked"}, client: always(hidesCancellation)},
 	{name: "unwraps past a key prefix", checks: []string{"inspect"}, server: always(unwrapsPastPrefix)},
@@ -120,6 +121,7 @@ var brokenLockers = []faultyLocker{
 var mendedLockers = []faultyLocker{
 	{name: "server that is killed", checks: []string{"restart", "restart-without-data", "token-survives-crash"}},
 	{name: "an acquire of four round trips", checks: []string{"conservative-deadline"}, client: always(readsThrice)},
+	{name: "a wrapper that passes on refusals", checks: []string{"errors-are-not-answers", "refused-wait"}, client: always(passesOnRefusals)},
 	{name: "a wait that is told too late", checks: []string{"wait-bound"}, client: always(forgetsHeldOnce)},
 	{name: "a greeting before the first request", checks: []string{"fair"}, client: always(greets)},
 	{name: "a session that ends with its locks", checks: []string{"evicted-by-reset"}, client: always(sessions(false)), promises: freesOnDisconnect},
@@ -297,6 +299,15 @@ func resendsRenewals(f *faulty) {
 
 // alwaysRefused claims that no failed Acquire has left anything behind.
 func alwaysRefused(f *faulty) {
+	passesOnRefusals(f)
+	f.refusesFor = func(l locker.Locker) bool { return l == f }
+}
+
+func refusesForAnyone(f *faulty) { f.refusesFor = func(locker.Locker) bool { return true } }
+
+// passesOnRefusals is like a wrapper whose last call is always refused. It is not a Refuser.
+func passesOnRefusals(f *faulty) {
+	f.refusesFor = func(locker.Locker) bool { return false }
 	f.acquire = func(ctx context.Context, req locker.Request) (locker.Lease, error) {
 		lease, err := f.Locker.Acquire(ctx, req)
 		if !known(err) {

@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/locker/locker"
+	"github.com/locker/locker/conformance/internal/faultnet"
 	"github.com/locker/locker/internal/faketime"
 	"github.com/locker/locker/internal/servertest"
 )
@@ -42,6 +43,8 @@ type faulty struct {
 	passes   func() bool // whether a notification gets through; if nil, the Network decides
 	promises func(*locker.Capabilities)
 	opaque   bool // hides the optional interfaces of the inner Locker
+	// refusesFor replaces RefusesFor, which is otherwise forwarded.
+	refusesFor func(locker.Locker) bool
 }
 
 func with(l locker.Locker, net *Network, broken fault) locker.Locker {
@@ -74,6 +77,13 @@ func (f *faulty) Capabilities() locker.Capabilities {
 		f.promises(&caps)
 	}
 	return caps
+}
+
+func (f *faulty) RefusesFor(l locker.Locker) bool {
+	if f.refusesFor != nil {
+		return f.refusesFor(l)
+	}
+	return l == f && faultnet.Refuses(f.Locker)
 }
 
 func (f *faulty) Unwrap() locker.Locker {

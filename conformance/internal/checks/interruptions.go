@@ -8,13 +8,14 @@ import (
 	"time"
 
 	"github.com/locker/locker"
+	"github.com/locker/locker/conformance/internal/faultnet"
 )
 
 // interruptionChecks verify what a call returns when it is cut short, and what it leaves behind.
 var interruptionChecks = []check{{
 	name: "errors-are-not-answers",
 	clause: "If a connection is reset or the context is canceled during any request of a call, the " +
-		"call returns an error or the true result. ErrRefused means that nothing took effect.",
+		"call returns an error or the true result. A Refuser's ErrRefused means that nothing took effect.",
 	long: true,
 	run:  errorsAreNotAnswers,
 }, {
@@ -23,9 +24,10 @@ var interruptionChecks = []check{{
 		"waits for a busy connection.",
 	run: cancelBlocked,
 }, {
-	name:   "refused-wait",
-	clause: "A wait that fails with ErrRefused leaves nothing in the queue.",
-	run:    refusedWait,
+	name: "refused-wait",
+	clause: "A Refuser's wait that fails with ErrRefused leaves nothing in the queue. RefusesFor is " +
+		"false for any Locker but the receiver.",
+	run: refusedWait,
 }, {
 	name:   "abandoned-acquire",
 	clause: "The key becomes free again if a client vanishes after any request of an Acquire.",
@@ -171,7 +173,7 @@ func verifyAcquire(e *execution, err error) {
 		e.probe(e.rival)
 	case errors.Is(err, locker.ErrHeld), errors.Is(err, locker.ErrLost):
 		e.failf(Hygiene, "Acquire of a free key returned %v", err)
-	case errors.Is(err, locker.ErrRefused):
+	case isRefusal(e.client.Locker, err):
 		e.settle() // a request that was held back arrives now
 		if !e.isFree() {
 			e.failf(Liveness, "Acquire returned ErrRefused, but its request took the key: %v", err)
@@ -310,9 +312,19 @@ func (t *trial) cancels(what string, call func(context.Context) error) {
 	}
 }
 
+// isRefusal reports whether a Client would take err from l to mean that there is nothing to withdraw.
+func isRefusal(l locker.Locker, err error) bool {
+	return errors.Is(err, locker.ErrRefused) && faultnet.Refuses(l)
+}
+
 func refusedWait(t *trial) {
 	holder, _ := t.open()
 	l, net := t.open()
+	for layer := range layers(l) {
+		if r, ok := layer.(locker.Refuser); ok && r.RefusesFor(&struct{ locker.Locker }{layer}) {
+			t.Errorf(Hygiene, "%T.RefusesFor is true for a Locker that embeds it, which may have more to withdraw", layer)
+		}
+	}
 	held := t.acquire(holder, t.key(""), ttl(long))
 	ctx, cancel := context.WithCancel(t.ctx)
 	defer cancel()
@@ -324,7 +336,7 @@ func refusedWait(t *trial) {
 	cancel()
 	err := receive(t, result, t.TTL+t.slack, "a canceled Acquire returns")
 	t.release(holder, held)
-	if errors.Is(err, locker.ErrRefused) && !poll(t.soon(), func() bool { return !t.isHeld(holder, held.Key) }) {
+	if isRefusal(l, err) && !poll(t.soon(), func() bool { return !t.isHeld(holder, held.Key) }) {
 		t.Errorf(Liveness, "the wait for %q returned ErrRefused, but its request blocks the key: %v", held.Key, err)
 	}
 	net.Heal()

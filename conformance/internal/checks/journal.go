@@ -252,6 +252,8 @@ func (r *recorder) Close() error {
 	return r.Locker.Close()
 }
 
+func (r *recorder) RefusesFor(l locker.Locker) bool { return l == r && faultnet.Refuses(r.Locker) }
+
 func (r *recorder) BatchLimit(l locker.Locker) int {
 	if l != r {
 		return 0

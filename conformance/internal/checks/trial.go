@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"iter"
 	"os"
 	"path/filepath"
 	"runtime/pprof"
@@ -175,6 +176,19 @@ func (t *trial) openWith(open Opener) (locker.Locker, *Network) {
 		}
 	})
 	return &recorder{Locker: tested, journal: &t.journal, client: client}, net
+}
+
+// layers yields l and every Locker that it wraps.
+func layers(l locker.Locker) iter.Seq[locker.Locker] {
+	return func(yield func(locker.Locker) bool) {
+		for layer := l; layer != nil && yield(layer); {
+			wrapper, ok := layer.(interface{ Unwrap() locker.Locker })
+			if !ok {
+				return
+			}
+			layer = wrapper.Unwrap()
+		}
+	}
 }
 
 // client returns a Client on a new Locker. It uses the suite's TTL unless opts set another.

@@ -32,6 +32,8 @@ func (t *trial) spied(opts ...locker.Option) (*locker.Client, *spy, *Network) {
 
 func (s *spy) Unwrap() locker.Locker { return s.Locker }
 
+func (s *spy) RefusesFor(l locker.Locker) bool { return l == s && faultnet.Refuses(s.Locker) }
+
 func (s *spy) Acquire(ctx context.Context, req locker.Request) (locker.Lease, error) {
 	lease, err := s.Locker.Acquire(ctx, req)
 	if err == nil {

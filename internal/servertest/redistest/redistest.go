@@ -163,7 +163,7 @@ func ClientHarness(tb testing.TB, server *servertest.Server) conformance.Harness
 		if err != nil {
 			return nil, errors.Join(err, client.Close())
 		}
-		return withClient{l, sync.OnceValue(client.Close)}, nil
+		return &withClient{l, sync.OnceValue(client.Close)}, nil
 	}
 	return h
 }
@@ -174,9 +174,11 @@ type withClient struct {
 	closeClient func() error
 }
 
-func (w withClient) Unwrap() locker.Locker { return w.Locker }
+func (w *withClient) Unwrap() locker.Locker { return w.Locker }
 
-func (w withClient) Close() error { return errors.Join(w.Locker.Close(), w.closeClient()) }
+func (w *withClient) RefusesFor(l locker.Locker) bool { return l == w }
+
+func (w *withClient) Close() error { return errors.Join(w.Locker.Close(), w.closeClient()) }
 
 func harness(tb testing.TB, server *servertest.Server, prefix string) conformance.Harness {
 	rawURL := server.URL + "?prefix=" + prefix

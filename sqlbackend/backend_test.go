@@ -46,6 +46,7 @@ func testDatabase(t *testing.T, d database) {
 	t.Run("Permissions", d.testPermissions)
 	t.Run("Guard", d.testGuard)
 	t.Run("Batches", d.testBatches)
+	t.Run("RenewsAnyText", d.testRenewsAnyText)
 	t.Run("Records", d.testRecords)
 	t.Run("Crash", d.testCrash)
 }
@@ -131,6 +132,30 @@ func (d database) testBatches(t *testing.T) {
 		}
 		if n := requests(); n > int64(1+2*lost) {
 			t.Errorf("renewing %d leases, of which %d are lost, took %d statements", len(leases), lost, n)
+		}
+	}
+}
+
+// Extend would hide a row that the batch misses, because it then writes that row alone.
+func (d database) testRenewsAnyText(t *testing.T) {
+	shared, err := sqlbackend.New(t.Context(), d.DB, d.dialect, sqlbackend.Options{Table: "texts"})
+	check(t, err)
+	defer shared.Close()
+	backends := []*sqlbackend.Backend{shared, open(t, d.url+"&table=texts", locker.Config{})}
+	if d.dialect == sqlbackend.Postgres {
+		backends = append(backends, open(t, d.url+"&table=texts&default_query_exec_mode=simple_protocol", locker.Config{}))
+	}
+	var entries []casbackend.Entry
+	for _, text := range []string{"NULL", `"`, `\`, `\x61`, `a","b`, "{a,b}", "');--", "?", "$1"} {
+		req := request(text + " é")
+		req.ID = text
+		lease, err := shared.Acquire(t.Context(), req)
+		check(t, err)
+		entries = append(entries, casbackend.Entry{Key: lease.Key, Record: casbackend.Record{ID: lease.ID, Token: lease.Token, TTL: lease.TTL}})
+	}
+	for i, b := range backends {
+		if versions, err := b.Store().Renew(t.Context(), entries); err != nil || slices.Contains(versions, "") {
+			t.Errorf("backend %d: Renew = %q, %v; want a version for each entry", i, versions, err)
 		}
 	}
 }

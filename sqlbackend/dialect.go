@@ -108,6 +108,7 @@ type statements struct {
 	table        string // both, quoted
 
 	get, update, list, expired string
+	renewWhere                 string // lacks the condition that selects the rows
 }
 
 var (
@@ -160,18 +161,13 @@ func (s statements) expanded() statements {
 	s.list = s.expand(`SELECT {entry} FROM {table} WHERE lock_key > {text} AND ttl_ns > 0 ORDER BY lock_key LIMIT ?`)
 	s.expired = s.expand(`SELECT {entry} FROM {table}
 		WHERE lock_key <> {empty} AND written_us + ttl_ns / 1000 < (SELECT {now} - ?) LIMIT ?`)
+	// A statement that has waited for a row keeps its old time, hence GREATEST.
+	s.renewWhere = s.expand(`UPDATE {table} {byKey} SET version = ?, written_us = GREATEST(written_us, {now})
+		WHERE written_us + ttl_ns / 1000 > {now} AND {mayWrite} AND `)
 	return s
 }
 
 func placeholders(n int) string { return "(?" + strings.Repeat(", ?", n-1) + ")" }
-
-// renew takes a version, n keys, and then the key, request ID, token and TTL of each.
-// A statement that has waited for a row keeps its old time, hence GREATEST.
-func (s *statements) renew(n int) string {
-	return s.expand(`UPDATE {table} {byKey} SET version = ?, written_us = GREATEST(written_us, {now})
-		WHERE lock_key IN ` + placeholders(n) + ` AND written_us + ttl_ns / 1000 > {now} AND {mayWrite}
-		AND CASE lock_key` + strings.Repeat(" WHEN ? THEN request_id = ? AND token = ? AND ttl_ns = ?", n) + ` END`)
-}
 
 // read takes n keys.
 func (s *statements) read(n int) string {

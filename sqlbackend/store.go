@@ -6,7 +6,6 @@ import (
 	"database/sql"
 	"errors"
 	"math/bits"
-	"slices"
 	"time"
 
 	"github.com/locker/locker/casbackend"
@@ -68,39 +67,6 @@ func (s *store) Put(ctx context.Context, key string, old casbackend.Version, rec
 }
 
 var errUnconfirmed = backend.Unavailable(errors.New("the connection broke during a write, which may have taken effect"))
-
-func (s *store) Renew(ctx context.Context, entries []casbackend.Entry) ([]casbackend.Version, error) {
-	n := padded(len(entries))
-	keys, records := make([]any, n), make([]any, 0, 4*n)
-	for i := range n {
-		e := entries[i%len(entries)]
-		keys[i] = []byte(e.Key)
-		records = append(records, keys[i], e.ID, int64(e.Token), int64(e.TTL))
-	}
-	entries = slices.Clone(entries)
-	versions, err := trusted(ctx, s, renewing, func(c session) ([]casbackend.Version, error) {
-		version := casbackend.Version(rand.Text())
-		rows, err := c.exec(s.sql.renew(n), slices.Concat([]any{string(version)}, keys, records)...)
-		versions := make([]casbackend.Version, len(entries))
-		switch {
-		case err != nil || rows == 0:
-			return versions, err
-		case rows == int64(len(entries)):
-			return slices.Repeat([]casbackend.Version{version}, len(entries)), nil
-		}
-		// MySQL has no RETURNING, so read which rows were written.
-		stored, err := c.entries(s.sql.read(n), keys...)
-		for i, e := range entries {
-			if slices.ContainsFunc(stored, func(got casbackend.Entry) bool {
-				return got.Key == e.Key && got.Version == version && got.ID == e.ID && got.Token == e.Token && got.TTL == e.TTL
-			}) {
-				versions[i] = version
-			}
-		}
-		return versions, err
-	})
-	return versions, s.explain(err)
-}
 
 // tokens returns the token of each key's holder, or 0 if it has none. As in casbackend, a lease is
 // held while its age is less than its TTL.

@@ -47,6 +47,8 @@ func newConnector(config pgx.ConnConfig) *connector {
 	if config.DefaultQueryExecMode != pgx.QueryExecModeSimpleProtocol {
 		config.DefaultQueryExecMode = pgx.QueryExecModeExec
 	}
+	// Neither mode uses pgx's caches, which take 60 kB a connection.
+	config.StatementCacheCapacity, config.DescriptionCacheCapacity = 0, 0
 	hosts, timeout := splitHosts(config), opener.ConnectTimeout
 	if len(hosts) > 1 {
 		timeout = 2 * time.Second // leaves time to renew on the next host

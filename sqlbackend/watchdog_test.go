@@ -1,0 +1,60 @@
+package sqlbackend
+
+import (
+	"context"
+	"database/sql"
+	"database/sql/driver"
+	"errors"
+	"testing"
+	"time"
+
+	"github.com/locker/locker/internal/faketime"
+)
+
+// silent is a driver whose statements never get a reply.
+type silent struct {
+	driver.Connector
+	driver.Conn
+}
+
+func (s silent) Connect(context.Context) (driver.Conn, error) { return s, nil }
+
+func (silent) Close() error { return nil }
+
+func (silent) ExecContext(ctx context.Context, _ string, _ []driver.NamedValue) (driver.Result, error) {
+	<-ctx.Done()
+	return nil, ctx.Err()
+}
+
+func TestWatchdogGivesUpIfItCannotAsk(t *testing.T) {
+	for _, tt := range []struct {
+		name        string
+		conns, busy int
+		want        time.Duration
+	}{
+		{"one connection", 1, 0, 4 * time.Second},
+		{"the application has the others", 4, 3, 11 * time.Second},
+	} {
+		t.Run(tt.name, func(t *testing.T) {
+			faketime.Test(t, func(t *testing.T) {
+				db := sql.OpenDB(silent{})
+				defer db.Close()
+				db.SetMaxOpenConns(tt.conns)
+				for range tt.busy {
+					conn, err := db.Conn(t.Context())
+					if err != nil {
+						t.Fatal(err)
+					}
+					defer conn.Close()
+				}
+				p := newPool(db, false, "")
+				defer p.close()
+				start := time.Now()
+				_, _, err := try(t.Context(), p, writing, func(c session) (int64, error) { return c.exec("") })
+				if took := time.Since(start); !errors.Is(err, errDead) || took != tt.want {
+					t.Errorf("got %v after %v, want errDead after %v", err, took, tt.want)
+				}
+			})
+		})
+	}
+}

@@ -64,7 +64,9 @@ var postgresSyntax = syntax{
 		ON CONFLICT DO NOTHING`,
 	raiseFloor: `INSERT INTO {table} AS stored ({columns}) VALUES ('', '', '', '', ?, 0, 0)
 		ON CONFLICT (lock_key) DO UPDATE SET token = GREATEST(stored.token, ?)`,
-	settings: `SELECT name, setting FROM pg_settings WHERE name IN ('synchronous_commit', 'fsync')`,
+	// The session may belong to the application, so its value can differ from the default.
+	settings: `SELECT name, setting FROM pg_settings WHERE name IN ('synchronous_commit', 'fsync', 'transaction_read_only')
+		UNION ALL SELECT 'default_commit', reset_val FROM pg_settings WHERE name = 'synchronous_commit'`,
 	activity: `SELECT left(query, 40) FROM pg_stat_activity
 		WHERE state = 'active' AND wait_event_type IS DISTINCT FROM 'Client' AND query LIKE '/* locker %'`,
 	trustFor:   postgresTrust,

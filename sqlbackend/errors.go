@@ -55,6 +55,13 @@ var mysqlKinds = map[string]pgerr.Kind{
 	"3169": pgerr.Disconnected, // ER_SESSION_WAS_KILLED
 	"4031": pgerr.Disconnected, // ER_CLIENT_INTERACTION_TIMEOUT
 
+	// MySQL Router and ProxySQL pass on these client errors while they have no primary.
+	"2002": pgerr.Disconnected, // CR_CONNECTION_ERROR
+	"2003": pgerr.Disconnected, // CR_CONN_HOST_ERROR
+	"2006": pgerr.Disconnected, // CR_SERVER_GONE_ERROR
+	"2013": pgerr.Disconnected, // CR_SERVER_LOST
+	"9001": pgerr.Interrupted,  // ProxySQL's own "Max connect timeout reached"
+
 	"1146": pgerr.MissingTable, // ER_NO_SUCH_TABLE
 	"1142": pgerr.Denied,       // ER_TABLEACCESS_DENIED_ERROR
 }
@@ -80,6 +87,9 @@ func isUnfit(err error) bool {
 	const inTransaction = "1568" // ER_CANT_CHANGE_TX_CHARACTERISTICS
 	return err != nil && (errors.Is(err, errUnfit) || mysqlNumber(err) == inTransaction)
 }
+
+// isLockTimeout reports whether the server ended a statement's wait for a row or a table.
+func isLockTimeout(err error) bool { return pgerr.Code(err) == "55P03" || mysqlNumber(err) == "1205" }
 
 func classify(err error) pgerr.Kind {
 	switch {

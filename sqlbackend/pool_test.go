@@ -15,6 +15,7 @@ import (
 	"github.com/locker/locker/conformance"
 	"github.com/locker/locker/internal/servertest"
 	"github.com/locker/locker/sqlbackend"
+	"github.com/locker/locker/sqlbackend/internal/opener"
 )
 
 func newNetwork(t *testing.T) *conformance.Network {
@@ -122,6 +123,22 @@ func TestLockedTableStaysWithinMaxConns(t *testing.T) {
 				t.Fatal("the statements of a closed backend are still waiting")
 			}
 		}
+	})
+}
+
+// A migration or VACUUM FULL may lock the table for longer than the server lets one statement wait.
+func TestAcquireOutlastsOneLockWait(t *testing.T) {
+	servertest.Long(t)
+	each(t, allServers, func(t *testing.T, d database) {
+		b := open(t, d.url, locker.Config{})
+		unlock, acquired := d.lockTable(t), make(chan error, 1)
+		go func() {
+			_, err := b.Acquire(t.Context(), request("k"))
+			acquired <- err
+		}()
+		time.Sleep(opener.LockWait + 1200*time.Millisecond) // InnoDB checks its limit once a second
+		unlock()
+		check(t, servertest.Receive(t, acquired))
 	})
 }
 

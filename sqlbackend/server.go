@@ -26,14 +26,26 @@ func (s *store) settings(ctx context.Context) (settings, error) {
 // is reports whether the setting exists and has one of the values.
 func (s settings) is(name string, values ...string) bool { return slices.Contains(values, s[name]) }
 
+// commitLevel returns the stronger of the session's and the default synchronous_commit, or "" if
+// neither is known.
+func (s settings) commitLevel() string {
+	for _, level := range []string{"remote_apply", "on", "remote_write", "local", "off"} {
+		if s.is("synchronous_commit", level) || s.is("default_commit", level) {
+			return level
+		}
+	}
+	return ""
+}
+
 // durable reports whether a commit is known to wait until it is in the log.
 func (s settings) durable() bool {
-	return !s.is("synchronous_commit", "off", "") || s.is("innodb_flush_log_at_trx_commit", "1", "3")
+	level := s.commitLevel()
+	return level != "" && level != "off" || s.is("innodb_flush_log_at_trx_commit", "1", "3")
 }
 
 // unsynced reports whether a power loss is known to lose commits.
 func (s settings) unsynced() bool {
-	return s.is("synchronous_commit", "off") || s.is("fsync", "off") || s.is("innodb_flush_log_at_trx_commit", "0", "2") ||
+	return s.commitLevel() == "off" || s.is("fsync", "off") || s.is("innodb_flush_log_at_trx_commit", "0", "2") ||
 		s.is("log_bin", "on") && !s.is("sync_binlog", "1", "")
 }
 
@@ -66,8 +78,12 @@ func (s sessionState) err() error {
 
 func postgresTrust(server settings, _ bool) trust {
 	t := trust{state: "pg_is_in_recovery()::int", mayWrite: "true"} // a standby rejects writes itself
+	if server.is("transaction_read_only", "off") {                  // otherwise the role only reads
+		t.state = "(pg_is_in_recovery() OR current_setting('transaction_read_only') = 'on')::int"
+	}
 	if server.durable() {
-		t.mayWrite = `(current_setting('synchronous_commit') <> 'off' OR set_config('synchronous_commit', 'on', true) = 'on')`
+		level := "'" + server.commitLevel() + "'"
+		t.mayWrite = "(current_setting('synchronous_commit') = " + level + " OR set_config('synchronous_commit', " + level + ", true) = " + level + ")"
 	}
 	return t
 }

@@ -6,6 +6,7 @@ import (
 	"testing"
 
 	"github.com/locker/locker"
+	"github.com/locker/locker/internal/servertest"
 	"github.com/locker/locker/sqlbackend"
 )
 
@@ -113,13 +114,18 @@ func (d database) testOffline(t *testing.T) {
 	d.exec(t, "CREATE USER offline")
 	d.exec(t, "GRANT ALL ON test.* TO offline")
 	b := open(t, strings.Replace(d.url, "root@", "offline@", 1), locker.Config{})
-	if d.isMariaDB(t) { // what a Galera node returns without a quorum
-		d.exec(t, "CREATE TRIGGER galera BEFORE INSERT ON locker_leases FOR EACH ROW SIGNAL SQLSTATE '08S01' SET MYSQL_ERRNO = 1047")
-	} else {
-		d.exec(t, "SET GLOBAL offline_mode = ON")
+	// These are the errors of a Galera node without a quorum, and of proxies without a primary.
+	for _, number := range []string{"1047", "2002", "2003", "2006", "2013", "9001"} {
+		d.exec(t, "CREATE TRIGGER outage BEFORE INSERT ON locker_leases FOR EACH ROW SIGNAL SQLSTATE 'HY000' SET MYSQL_ERRNO = "+number)
+		_, err := b.Acquire(t.Context(), request("offline"))
+		wantOutage(t, err)
+		d.exec(t, "DROP TRIGGER outage")
 	}
-	_, err := b.Acquire(t.Context(), request("offline"))
-	wantOutage(t, err)
+	if !d.isMariaDB(t) {
+		d.exec(t, "SET GLOBAL offline_mode = ON")
+		_, err := b.Acquire(t.Context(), request("offline"))
+		wantOutage(t, err)
+	}
 }
 
 func TestPostgresSettings(t *testing.T) {
@@ -128,22 +134,29 @@ func TestPostgresSettings(t *testing.T) {
 	open(t, d.url, locker.Config{})
 
 	t.Run("SessionState", func(t *testing.T) {
-		app := openDB(t, "pgx", d.server.URL)
-		app.SetMaxOpenConns(1)
-		b, err := sqlbackend.New(ctx, app, d.dialect, sqlbackend.Options{Table: "durable"})
-		check(t, err)
-		defer b.Close()
+		open(t, d.url+"&table=durable", locker.Config{})
 		d.exec(t, `CREATE FUNCTION durable() RETURNS trigger LANGUAGE plpgsql
-			AS $$BEGIN ASSERT current_setting('synchronous_commit') = 'on'; RETURN NULL; END$$;
+			AS $$BEGIN ASSERT current_setting('synchronous_commit') = encode(NEW.lock_key, 'escape'); RETURN NULL; END$$;
 			CREATE TRIGGER durable AFTER INSERT OR UPDATE ON durable FOR EACH ROW EXECUTE FUNCTION durable()`)
-		_, err = app.ExecContext(ctx, "SET synchronous_commit = off")
-		check(t, err)
-		lease, err := b.Extend(ctx, acquire(t, b, "k"))
-		check(t, errors.Join(err, b.Release(ctx, lease)))
+		for _, tt := range []struct{ atOpen, later, want string }{
+			{"on", "off", "on"},
+			{"on", "local", "on"},
+			{"off", "off", "on"},
+			{"remote_apply", "on", "remote_apply"},
+		} {
+			app := database{DB: openDB(t, "pgx", d.server.URL)}
+			app.SetMaxOpenConns(1)
+			app.exec(t, "SET synchronous_commit = "+tt.atOpen)
+			b, err := sqlbackend.New(ctx, app.DB, d.dialect, sqlbackend.Options{Table: "durable"})
+			check(t, err)
+			app.exec(t, "SET synchronous_commit = "+tt.later)
+			lease, err := b.Extend(ctx, acquire(t, b, tt.want))
+			check(t, errors.Join(err, b.Release(ctx, lease), b.Close()))
+		}
 	})
 
 	t.Run("MissingSettings", func(t *testing.T) {
-		d.exec(t, "CREATE SCHEMA bare; CREATE TABLE bare.pg_settings (name text, setting text)")
+		d.exec(t, "CREATE SCHEMA bare; CREATE TABLE bare.pg_settings (name text, setting text, reset_val text)")
 		b := open(t, d.url+"&search_path=bare,pg_catalog", locker.Config{})
 		acquire(t, b, "k")
 		findings, err := b.Review(ctx)
@@ -166,4 +179,22 @@ func TestPostgresSettings(t *testing.T) {
 		d.exec(t, "CREATE POLICY locker ON locker_leases TO app USING (true)")
 		acquire(t, b, "secured")
 	})
+}
+
+// A former primary that was set to read-only would report old holders forever.
+func TestReadsLeaveAFencedPrimary(t *testing.T) {
+	t.Parallel()
+	d := startPostgres(t)
+	b := open(t, d.url, locker.Config{})
+	lease := acquire(t, b, "k")
+	d.exec(t, "ALTER SYSTEM SET default_transaction_read_only = on")
+	d.exec(t, "SELECT pg_reload_conf()")
+	servertest.Eventually(t, "Inspect reports an outage", func() bool {
+		_, err := b.Inspect(t.Context(), "k")
+		return errors.Is(err, locker.ErrUnavailable)
+	})
+	// A client that could never write may still read.
+	if h, err := open(t, d.url, locker.Config{}).Inspect(t.Context(), "k"); err != nil || h.Token != lease.Token {
+		t.Errorf("Inspect by a new client = %+v, %v; want token %d", h, err, lease.Token)
+	}
 }

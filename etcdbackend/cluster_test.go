@@ -69,6 +69,33 @@ func TestReplacedClusterIsFollowed(t *testing.T) {
 	wantIs(t, errOf(b.Extend(t.Context(), lease)), locker.ErrLost)
 }
 
+// A member that was wiped starts a cluster of its own, and stays behind the load balancer.
+func TestStrayMemberBehindABalancerIsNotFollowed(t *testing.T) {
+	t.Parallel()
+	f, stray := shared(t), private(t).server
+	acquire(t, f.open(), try("held"))
+	var dials atomic.Int32
+	first := make(chan net.Conn, 1)
+	b := etcdtest.Open(t, f.url(), locker.Config{Dial: func(ctx context.Context, network, addr string) (net.Conn, error) {
+		n := dials.Add(1)
+		if n%5 != 1 {
+			addr = stray.Addr
+		}
+		conn, err := new(net.Dialer).DialContext(ctx, network, addr)
+		if n == 1 {
+			first <- conn
+		}
+		return conn, err
+	}})
+	must(t, servertest.Receive(t, first).Close())
+	eventually(t, "the client has reached the cluster again", func() bool {
+		if errOf(b.Acquire(within(t, time.Second), try("held"))) == nil {
+			t.Fatal("the stray member granted a held lock")
+		}
+		return dials.Load() >= 6
+	})
+}
+
 // hurried is a context that always reports the same time left. A call that plans to use more than
 // that waits until the parent ends, and a stall of the machine does not end it.
 type hurried struct {

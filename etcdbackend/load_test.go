@@ -80,6 +80,7 @@ func TestElectionFreesTheSlotsOfKeepalives(t *testing.T) {
 	t.Parallel()
 	const slots = 32
 	var silent, elected atomic.Bool
+	var ahead atomic.Uint64 // added to the server's term
 	var forwarded atomic.Int32
 	keepalives := keepaliveTap{
 		send: func(ctx context.Context, _ int32, _ *pb.LeaseKeepAliveRequest) error {
@@ -89,23 +90,22 @@ func TestElectionFreesTheSlotsOfKeepalives(t *testing.T) {
 			forwarded.Add(1)
 			return hang(ctx)
 		},
-		recv: func(_ int32, resp *pb.LeaseKeepAliveResponse) {
-			if elected.Load() {
-				resp.Header.RaftTerm++
-			}
-		},
+		recv: func(_ int32, resp *pb.LeaseKeepAliveResponse) { resp.Header.RaftTerm += ahead.Load() },
 	}
 	b := shared(t).dial(keepalives.on("LeaseKeepAlive"), grpc.WithChainUnaryInterceptor(func(
 		ctx context.Context, method string, req, reply any, cc *grpc.ClientConn, invoke grpc.UnaryInvoker, opts ...grpc.CallOption,
 	) error {
 		err := invoke(ctx, method, req, reply, cc, opts...)
-		if resp, ok := reply.(*pb.TxnResponse); ok && err == nil && elected.Load() {
-			resp.Header.RaftTerm++
+		if resp, ok := reply.(*pb.TxnResponse); ok && err == nil {
+			resp.Header.RaftTerm += ahead.Load()
 		}
 		return err
 	}))
 	leases := acquireMany(t, b, slots*8)
-	must(t, errOf(b.Extend(t.Context(), leases[0])))
+	for _, terms := range []uint64{10, 0} { // the cluster is rebuilt, and its terms start again
+		ahead.Store(terms)
+		must(t, errOf(b.Extend(t.Context(), leases[0])))
+	}
 	silent.Store(true)
 	ctx, abandon := context.WithCancel(t.Context())
 	var batches sync.WaitGroup
@@ -115,8 +115,30 @@ func TestElectionFreesTheSlotsOfKeepalives(t *testing.T) {
 	eventually(t, "every slot is taken", func() bool { return forwarded.Load() == slots })
 	abandon()
 	batches.Wait()
+	ahead.Store(1)
 	elected.Store(true)
 	must(t, errOf(b.Extend(within(t, 5*time.Second), leases[0]))) // the slots time out after 10 s
+}
+
+// A follower far from the leader grants leases late, and forwards a stream's keepalives one at a time.
+func TestSlowGrantNeedsNoKeepalive(t *testing.T) {
+	t.Parallel()
+	const ttl = time.Hour
+	f := shared(t)
+	var slow atomic.Bool
+	var keepalives keepaliveTap
+	var sent atomic.Int32
+	keepalives.send = func(context.Context, int32, *pb.LeaseKeepAliveRequest) error { sent.Add(1); return nil }
+	b := f.dial(keepalives.on("LeaseKeepAlive"), intercept(&slow, func(ctx context.Context, _ *pb.LeaseGrantRequest, send sender) error {
+		f.clock.suspend(ttl / 20)
+		return send(ctx)
+	}))
+	before := sent.Load()
+	slow.Store(true)
+	acquire(t, b, requestFor("k", ttl))
+	if n := sent.Load() - before; n != 0 {
+		t.Errorf("Acquire sent %d keepalives", n)
+	}
 }
 
 func TestAbandonedRenewalsAreBounded(t *testing.T) {

@@ -94,6 +94,22 @@ func (s *Sender) ObserveTerm(term uint64) {
 	s.term = max(s.term, term)
 }
 
+// Term returns the highest term that was observed.
+func (s *Sender) Term() uint64 {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.term
+}
+
+// ForgetTerm drops a term of a cluster that has been rebuilt. It would hide the new cluster's elections.
+func (s *Sender) ForgetTerm(term uint64) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.term == term {
+		s.term = 0
+	}
+}
+
 // Send renews each lease once. If an idle stream fails, it tries a new one.
 // It must run as an [rpc.Attempt].
 func (s *Sender) Send(ctx context.Context, ids []clientv3.LeaseID) ([]Reply, error) {

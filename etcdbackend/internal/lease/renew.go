@@ -28,6 +28,7 @@ type Renewal struct {
 	pool    *Pool
 	leases  []*Lease
 	start   clock.Reading
+	term    uint64        // the highest that was known at the start
 	done    chan struct{} // closed after results is set
 	results []rpc.Result[keepalive.Reply]
 }
@@ -44,7 +45,7 @@ func (p *Pool) Refresh(ctx context.Context, l *Lease) *Renewal {
 }
 
 func (p *Pool) renew(ctx context.Context, via *keepalives, leases []*Lease) *Renewal {
-	r := &Renewal{pool: p, leases: leases, start: p.clock.Now(), done: make(chan struct{})}
+	r := &Renewal{pool: p, leases: leases, start: p.clock.Now(), term: p.sender.Term(), done: make(chan struct{})}
 	ids := make([]clientv3.LeaseID, len(leases))
 	for i, l := range leases {
 		ids[i] = l.ID
@@ -64,6 +65,9 @@ func (p *Pool) renew(ctx context.Context, via *keepalives, leases []*Lease) *Ren
 // leader had taken over when the renewal started, and one that takes over afterwards gives every
 // lease its full TTL again.
 func (r *Renewal) Confirm(i int, term uint64) error {
+	if term < r.term { // a majority never goes back to an earlier term
+		r.pool.sender.ForgetTerm(r.term)
+	}
 	r.pool.sender.ObserveTerm(term)
 	<-r.done
 	switch result := r.results[i]; {

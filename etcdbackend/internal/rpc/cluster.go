@@ -64,10 +64,21 @@ func (c *Conn) Survey(ctx context.Context) error {
 // the same other cluster, the cluster was replaced, and settle accepts the new one.
 func (c *Conn) settle(ctx context.Context) bool {
 	ids := slices.Compact(c.clusterIDs(ctx))
-	if len(ids) == 1 && ids[0] != 0 {
+	if len(ids) == 1 && !c.sameCluster(ids[0]) && c.alwaysFinds(ctx, ids) {
 		c.clusterID.Store(ids[0])
 	}
 	return c.agree(ids)
+}
+
+// alwaysFinds reports whether many surveys have the same result. Behind a load balancer, each one
+// reaches only one member, which may be the only one that has left the cluster.
+func (c *Conn) alwaysFinds(ctx context.Context, ids []uint64) bool {
+	for range 20 {
+		if !slices.Equal(ids, slices.Compact(c.clusterIDs(ctx))) {
+			return false
+		}
+	}
+	return true
 }
 
 func (c *Conn) agree(ids []uint64) bool {

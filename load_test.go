@@ -1,9 +1,12 @@
 package locker_test
 
 import (
+	"bytes"
 	"context"
 	"fmt"
+	"log/slog"
 	"slices"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -158,6 +161,18 @@ func TestRenewalEventSaysHowLate(t *testing.T) {
 		mu.Lock()
 		defer mu.Unlock()
 		equal(t, "late", late, seconds(0, 1.5))
+	})
+}
+
+func TestFallingBehindIsLoggedOnce(t *testing.T) {
+	bubble(t, func(t *testing.T) {
+		var logs bytes.Buffer
+		s, c := setup(t, locker.WithLogger(slog.New(slog.NewTextHandler(&logs, nil))))
+		s.on("extend", always(travels(time.Second, 0)))
+		acquireMany(t, c, 2000)
+		s.at(3 * ttl)
+		matches(t, c.Close(), nil)
+		equal(t, "warnings", strings.Count(logs.String(), "falling behind"), 1)
 	})
 }
 

@@ -66,18 +66,27 @@ func (b *Backend) reviewMembers(ctx context.Context) (locker.Finding, error) {
 	}, nil
 }
 
-func (b *Backend) reviewStorage(ctx context.Context) (locker.Finding, error) {
+func (b *Backend) status(ctx context.Context) (*pb.StatusResponse, error) {
 	r := rpc.Do(ctx, b.conn.Reads, func(ctx context.Context) (*pb.StatusResponse, error) {
 		resp, err := pb.NewMaintenanceClient(b.client.ActiveConnection()).Status(ctx, &pb.StatusRequest{})
 		return resp, b.conn.Verify(resp.GetHeader(), err)
 	})
-	status, err := r.Reply, r.Err
+	return r.Reply, r.Err
+}
+
+// exceeds reports whether the database has used more than that part of its quota. 3.5 reports no quota.
+func exceeds(status *pb.StatusResponse, percent int64) bool {
+	return status.GetDbSizeQuota() > 0 && status.GetDbSize() > status.GetDbSizeQuota()/100*percent
+}
+
+func (b *Backend) reviewStorage(ctx context.Context) (locker.Finding, error) {
+	status, err := b.status(ctx)
 	switch {
 	case err != nil:
 		return locker.Finding{}, err
 	case len(status.Errors) > 0:
 		return warning(fmt.Sprintf("the server reports %q; see etcdctl alarm list", strings.Join(status.Errors, "; "))), nil
-	case status.DbSizeQuota > 0 && status.DbSize > status.DbSizeQuota/10*8: // 3.5 reports no quota
+	case exceeds(status, 80):
 		return warning("the database has used over 80% of --quota-backend-bytes, and grants no locks " +
 			"once it is full; set --auto-compaction-retention and defragment"), nil
 	}
@@ -105,12 +114,19 @@ func (b *Backend) reviewCompaction(ctx context.Context) (locker.Finding, error) 
 		return locker.Finding{}, err
 	case compacted:
 		return locker.Finding{Message: "old revisions are compacted"}, nil
-	case revision < youngHistory:
+	case b.isYoung(ctx, revision):
 		return locker.Finding{Message: "too few revisions to tell; make sure that the servers run " +
 			"with --auto-compaction-retention"}, nil
 	}
 	return warning(fmt.Sprintf("the last %d revisions have not been compacted, and %s",
 		min(revision, longHistory), advice)), nil
+}
+
+// isYoung reports whether the store may simply not have compacted yet. The size counts too, because
+// one revision can hold many locks.
+func (b *Backend) isYoung(ctx context.Context, revision int64) bool {
+	status, _ := b.status(ctx) // reviewStorage reports a failure
+	return revision < youngHistory && !exceeds(status, 25)
 }
 
 func (b *Backend) reviewPermissions(ctx context.Context) (locker.Finding, error) {

@@ -26,6 +26,7 @@ func TestReviewCompaction(t *testing.T) {
 	t.Parallel()
 	f := private(t)
 	var added atomic.Int64 // to the revision that the server reports
+	var halfFull atomic.Bool
 	b := f.dial(grpc.WithChainUnaryInterceptor(func(
 		ctx context.Context, method string, req, reply any,
 		cc *grpc.ClientConn, invoke grpc.UnaryInvoker, opts ...grpc.CallOption,
@@ -34,9 +35,15 @@ func TestReviewCompaction(t *testing.T) {
 		if txn, ok := reply.(*pb.TxnResponse); ok && len(txn.Responses) > 0 {
 			txn.Responses[0].GetResponseRange().Header.Revision += added.Load()
 		}
+		if status, ok := reply.(*pb.StatusResponse); ok && halfFull.Load() {
+			status.DbSizeQuota = 2 * status.DbSize
+		}
 		return err
 	}))
 	wantFinding(t, b, "compaction", locker.SeverityOK, "too few revisions")
+	halfFull.Store(true)
+	wantFinding(t, b, "compaction", locker.SeverityWarning, "not been compacted")
+	halfFull.Store(false)
 	added.Store(10_000)
 	wantFinding(t, b, "compaction", locker.SeverityWarning, "last 10001 revisions have not been compacted")
 	must(t, errOf(f.admin.Put(t.Context(), "k", "")))

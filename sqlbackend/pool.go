@@ -140,11 +140,11 @@ const maxRollbacks = 10
 // After a connection fails, send is repeated once on a new one. The application's pool cannot be
 // emptied, so there it is repeated once for each connection that may have failed in the same way.
 //
-// The server ends a lock wait after half of the time that a call may take, so send is also repeated
-// once after that. A renewal is not, because it would block the other rows of its batch again.
+// The server ends a lock wait in less than half of the time that a call may take, so send is also
+// repeated once after that. A batch is not, because it would block its other rows again.
 func run[T any](ctx context.Context, p *pool, priority priority, send func(session) (T, error)) (T, error) {
 	spares, rollbacks, unknown := 1, maxRollbacks, error(nil)
-	mayWaitAgain := priority != renewing
+	mayWaitAgain := priority != renewing && priority != collecting
 	if !p.owned {
 		spares += p.db.Stats().Idle
 	}

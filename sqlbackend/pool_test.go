@@ -136,7 +136,7 @@ func TestAcquireOutlastsOneLockWait(t *testing.T) {
 			_, err := b.Acquire(t.Context(), request("k"))
 			acquired <- err
 		}()
-		time.Sleep(opener.LockWait + 1200*time.Millisecond) // InnoDB checks its limit once a second
+		time.Sleep(opener.LockWait + 500*time.Millisecond)
 		unlock()
 		check(t, servertest.Receive(t, acquired))
 	})

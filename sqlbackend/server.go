@@ -26,10 +26,13 @@ func (s *store) settings(ctx context.Context) (settings, error) {
 // is reports whether the setting exists and has one of the values.
 func (s settings) is(name string, values ...string) bool { return slices.Contains(values, s[name]) }
 
+// commitLevels are the values of synchronous_commit, strongest first.
+var commitLevels = []string{"remote_apply", "on", "remote_write", "local", "off"}
+
 // commitLevel returns the stronger of the session's and the default synchronous_commit, or "" if
 // neither is known.
 func (s settings) commitLevel() string {
-	for _, level := range []string{"remote_apply", "on", "remote_write", "local", "off"} {
+	for _, level := range commitLevels {
 		if s.is("synchronous_commit", level) || s.is("default_commit", level) {
 			return level
 		}
@@ -82,8 +85,10 @@ func postgresTrust(server settings, _ bool) trust {
 		t.state = "(pg_is_in_recovery() OR current_setting('transaction_read_only') = 'on')::int"
 	}
 	if server.durable() {
-		level := "'" + server.commitLevel() + "'"
-		t.mayWrite = "(current_setting('synchronous_commit') = " + level + " OR set_config('synchronous_commit', " + level + ", true) = " + level + ")"
+		level := server.commitLevel()
+		enough := strings.Join(commitLevels[:slices.Index(commitLevels, level)+1], "', '")
+		t.mayWrite = "(current_setting('synchronous_commit') IN ('" + enough + "') OR " +
+			"set_config('synchronous_commit', '" + level + "', true) IS NOT NULL)"
 	}
 	return t
 }

@@ -143,6 +143,7 @@ func TestPostgresSettings(t *testing.T) {
 			{"on", "local", "on"},
 			{"off", "off", "on"},
 			{"remote_apply", "on", "remote_apply"},
+			{"on", "remote_apply", "remote_apply"},
 		} {
 			app := database{DB: openDB(t, "pgx", d.server.URL)}
 			app.SetMaxOpenConns(1)

@@ -17,8 +17,8 @@ import (
 const (
 	ConnectTimeout = 5 * time.Second // includes the handshake
 	// LockWait is how long the server lets a statement wait for a row or a table. It also ends the
-	// statements of a client that has exited.
-	LockWait = 5 * time.Second
+	// statements of a client that has exited. Two waits fit in the 10 s that casbackend allows.
+	LockWait = 4 * time.Second
 )
 
 // Settings are the values of the shared URL parameters.

@@ -119,8 +119,8 @@ type Locker interface {
 	// If ctx ends the wait, the error matches ctx's error, and also ErrHeld if the key was found
 	// held. Acquire never returns ErrLost.
 	//
-	// After any error but an unwrapped ErrHeld or *HeldError, or ErrRefused from a [Refuser], the
-	// request may have been granted or queued. The caller then either retries
+	// After any error but an unwrapped ErrHeld or *HeldError, or an ErrRefused that a [Refuser]
+	// vouches for, the request may have been granted or queued. The caller then either retries
 	// Release(Lease{Key, ID}) until the server replies, as Client does, or lets the request expire.
 	Acquire(ctx context.Context, req Request) (Lease, error)
 

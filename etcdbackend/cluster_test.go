@@ -88,11 +88,12 @@ func TestStrayMemberBehindABalancerIsNotFollowed(t *testing.T) {
 		return conn, err
 	}})
 	must(t, servertest.Receive(t, first).Close())
-	eventually(t, "the client has reached the cluster again", func() bool {
-		if errOf(b.Acquire(within(t, time.Second), try("held"))) == nil {
+	eventually(t, "the client has found both clusters twice, or has returned", func() bool {
+		err := errOf(b.Acquire(within(t, time.Second), try("held")))
+		if err == nil {
 			t.Fatal("the stray member granted a held lock")
 		}
-		return dials.Load() >= 6
+		return dials.Load() >= 12 || errors.Is(err, locker.ErrHeld)
 	})
 }
 

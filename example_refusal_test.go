@@ -2,42 +2,46 @@ package locker_test
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"log"
-	"os"
 
 	"github.com/locker/locker"
-	"github.com/locker/locker/filebackend"
+	"github.com/locker/locker/membackend"
 )
 
-// logged is a wrapper that prints each request.
-type logged struct{ locker.Locker }
+// fullServer is a backend whose server rejects every request.
+type fullServer struct{ locker.Locker }
 
-func (w *logged) Acquire(ctx context.Context, req locker.Request) (locker.Lease, error) {
-	fmt.Println("acquire", req.Key)
-	return w.Locker.Acquire(ctx, req)
+func (*fullServer) Acquire(context.Context, locker.Request) (locker.Lease, error) {
+	return locker.Lease{}, errors.Join(locker.ErrRefused, locker.ErrUnavailable)
 }
 
+func (b *fullServer) RefusesFor(l locker.Locker) bool { return l == b }
+
+// logged is a wrapper that prints each release.
+type logged struct{ locker.Locker }
+
+func (w *logged) Release(ctx context.Context, lease locker.Lease) error {
+	fmt.Println("release", lease.Key)
+	return w.Locker.Release(ctx, lease)
+}
+
+// RefusesFor passes on the backend's refusals. That is safe if the wrapper's Acquire makes one call
+// and has no other effect.
 func (w *logged) RefusesFor(l locker.Locker) bool {
 	backend, ok := w.Locker.(locker.Refuser)
 	return ok && l == w && backend.RefusesFor(w.Locker)
 }
 
-// A wrapper whose Acquire makes one call, and has no other effect, can pass on the backend's refusals.
+// The Client does not withdraw a refused request, so the wrapper prints nothing.
 func ExampleRefuser() {
-	dir, err := os.MkdirTemp("", "locks")
+	client, err := locker.New(&logged{&fullServer{membackend.NewStore().Locker()}})
 	if err != nil {
 		log.Fatal(err)
 	}
-	defer os.RemoveAll(dir)
-	backend, err := filebackend.New(context.Background(), dir)
-	if err != nil {
-		log.Print(err)
-		return
-	}
-	defer backend.Close()
-
-	wrapper := &logged{backend}
-	fmt.Println(backend.RefusesFor(wrapper), wrapper.RefusesFor(wrapper))
-	// Output: false true
+	defer client.Close()
+	_, err = client.Acquire(context.Background(), "report")
+	fmt.Println(errors.Is(err, locker.ErrUnavailable))
+	// Output: true
 }

@@ -21,6 +21,9 @@ func (s silent) Connect(context.Context) (driver.Conn, error) { return s, nil }
 
 func (silent) Close() error { return nil }
 
+// Prepare is reached by a probe that gets the connection which was just given up.
+func (silent) Prepare(string) (driver.Stmt, error) { return nil, errors.ErrUnsupported }
+
 func (silent) ExecContext(ctx context.Context, _ string, _ []driver.NamedValue) (driver.Result, error) {
 	<-ctx.Done()
 	return nil, ctx.Err()

@@ -52,7 +52,7 @@ func keysAreIndependent(t *trial) {
 
 	// Hold many random keys, and try for each the key that differs in the last byte.
 	random := make([]locker.Lease, 400)
-	many := t.upTo(len(random), func(i int) { random[i] = t.acquire(l, t.key(word(16)+"a"), ttl(long)) })
+	many := t.upTo(len(random), 2*t.TTL, func(i int) { random[i] = t.acquire(l, t.key(word(16)+"a"), ttl(long)) })
 	t.parallel(many, func(i int) { t.mustBeFree(observer, strings.TrimSuffix(random[i].Key, "a")+"b") })
 	t.parallel(many, func(i int) { t.release(l, random[i]) })
 }

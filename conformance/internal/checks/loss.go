@@ -319,8 +319,11 @@ func locksAreNotForgotten(t *trial) {
 	client, net := t.client()
 	observer, _ := t.open()
 	other, _ := t.open()
+	// A server can renew about as many locks as it grants in one renewal interval. More would
+	// overload it, and with it the checks that run alongside.
 	locks := make([]*watched, 200)
-	t.parallel(len(locks), func(i int) { locks[i] = t.hold(client, t.key(strconv.Itoa(i))) })
+	locks = locks[:t.upTo(len(locks), t.TTL/3, func(i int) { locks[i] = t.hold(client, t.key(strconv.Itoa(i))) })]
+	t.Logf("%d locks", len(locks))
 	t.pass(t.TTL/3 + rand.N(t.TTL/3))
 
 	net.Cut()

@@ -21,11 +21,13 @@ func word(n int) string { return rand.Text()[:n] }
 // soon is the time limit for a call that has nothing to wait for.
 func (t *trial) soon() time.Duration { return t.rtt + t.slack }
 
-// parallel calls f for 0 to n-1, up to 16 at a time, and ends the check if it has failed.
+const parallelCalls = 16
+
+// parallel calls f for 0 to n-1, parallelCalls at a time, and ends the check if it has failed.
 func (t *trial) parallel(n int, f func(i int)) {
 	var next atomic.Int64
 	var group sync.WaitGroup
-	for range min(n, 16) {
+	for range min(n, parallelCalls) {
 		group.Go(func() {
 			defer t.recovered()
 			for i := int(next.Add(1)) - 1; i < n; i = int(next.Add(1)) - 1 {
@@ -39,17 +41,17 @@ func (t *trial) parallel(n int, f func(i int)) {
 	}
 }
 
-// upTo is like parallel, but stops early on a slow server. It returns the number of calls, which
-// were those for the lowest indexes.
-func (t *trial) upTo(n int, f func(i int)) int {
-	const batch = 100
-	done := 0
-	for end := time.Now().Add(2 * t.TTL); done < n && time.Now().Before(end); {
-		size := min(batch, n-done)
-		t.parallel(size, func(i int) { f(done + i) })
-		done += size
-	}
-	return done
+// upTo is like parallel, but after the first round it starts no call once d has passed. It returns
+// the number of calls, which were those for the lowest indexes.
+func (t *trial) upTo(n int, d time.Duration, f func(i int)) int {
+	var calls atomic.Int64
+	end := time.Now().Add(d)
+	t.parallel(n, func(i int) {
+		if i < parallelCalls || time.Now().Before(end) {
+			f(int(calls.Add(1)) - 1)
+		}
+	})
+	return int(calls.Load())
 }
 
 // promptly fails the check if the duration that f returns exceeds limit three times in a row. A

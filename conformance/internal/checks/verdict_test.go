@@ -217,6 +217,40 @@ func TestSlownessIsNeverASafetyViolation(t *testing.T) {
 	}
 }
 
+// slowServer is a correct backend whose server handles one request at a time.
+func slowServer(perRequest time.Duration) faultyLocker {
+	return faultyLocker{server: func() fault {
+		busy := make(chan struct{}, 1)
+		queue := func() {
+			busy <- struct{}{}
+			time.Sleep(perRequest)
+			<-busy
+		}
+		return func(f *faulty) {
+			f.acquire = func(ctx context.Context, req locker.Request) (locker.Lease, error) {
+				queue()
+				return f.Locker.Acquire(ctx, req)
+			}
+			f.extend = func(ctx context.Context, lease locker.Lease) (locker.Lease, error) {
+				queue()
+				return f.Locker.Extend(ctx, lease)
+			}
+			f.release = func(ctx context.Context, lease locker.Lease) error {
+				queue()
+				return f.Locker.Release(ctx, lease)
+			}
+		}
+	}}
+}
+
+func TestManyLocksFitASlowServer(t *testing.T) {
+	onFakeClock(t, func(t *testing.T) {
+		h := slowServer(25 * time.Millisecond).harness(t)
+		h.TTL = 2 * time.Second
+		saw(t, newTestSuite(t, h).once(t.Context(), checksNamed(t, "locks-are-not-forgotten")[0]), Passed)
+	})
+}
+
 // readsFirst is a safe backend whose Release needs two requests.
 func readsFirst(f *faulty) {
 	f.release = func(ctx context.Context, lease locker.Lease) error {

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/locker/locker"
+	"github.com/locker/locker/conformance/internal/faultnet"
 )
 
 var lossChecks = []check{
@@ -319,18 +320,24 @@ func locksAreNotForgotten(t *trial) {
 	client, net := t.client()
 	observer, _ := t.open()
 	other, _ := t.open()
-	// A server can renew about as many locks as it grants in one renewal interval. More would
-	// overload it, and with it the checks that run alongside.
+	t.warmUp(client)
+	// Without batches, a renewal costs about as much as a grant. Renewing the locks that were
+	// granted in half a renewal interval leaves capacity for the checks that run alongside.
+	granting := t.TTL / 6
+	if faultnet.BatchLimit(observer) > 1 {
+		granting = t.TTL
+	}
 	locks := make([]*watched, 200)
-	locks = locks[:t.upTo(len(locks), t.TTL/3, func(i int) { locks[i] = t.hold(client, t.key(strconv.Itoa(i))) })]
-	t.Logf("%d locks", len(locks))
+	n := t.upTo(len(locks), granting, func(i int) { locks[i] = t.hold(client, t.key(strconv.Itoa(i))) })
+	locks = locks[:n]
+	t.Logf("%d locks", n)
 	t.pass(t.TTL/3 + rand.N(t.TTL/3))
 
 	net.Cut()
 	cut := time.Now()
 	leases := make([]locker.Lease, len(locks))
 	t.parallel(len(locks), func(i int) { // roughly in the order of their deadlines
-		lease, granted := t.takeOver(observer, locks[i], cut.Add(t.freed()), ttl(4*t.TTL))
+		lease, granted := t.takeOver(observer, locks[i], cut.Add(t.freed()), ttl(long))
 		t.reportedLost(locks[i], granted)
 		// Other checks measure promptness. This one verifies that every timer fires.
 		t.endsBy(locks[i], granted.Add(t.TTL))

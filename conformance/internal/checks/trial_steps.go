@@ -41,8 +41,8 @@ func (t *trial) parallel(n int, f func(i int)) {
 	}
 }
 
-// upTo is like parallel, but after the first round it starts no call once d has passed. It returns
-// the number of calls, which were those for the lowest indexes.
+// upTo is like parallel, but starts no call after d, except for the first parallelCalls. It returns
+// the number of calls. Their indexes are consecutive from 0.
 func (t *trial) upTo(n int, d time.Duration, f func(i int)) int {
 	var calls atomic.Int64
 	end := time.Now().Add(d)

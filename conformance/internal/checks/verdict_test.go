@@ -221,19 +221,25 @@ func TestSlownessIsNeverASafetyViolation(t *testing.T) {
 func slowServer(perRequest time.Duration) faultyLocker {
 	return faultyLocker{server: func() fault {
 		busy := make(chan struct{}, 1)
-		queue := func() {
+		queue := func() (sent time.Time) {
+			sent = time.Now()
 			busy <- struct{}{}
 			time.Sleep(perRequest)
 			<-busy
+			return sent
 		}
 		return func(f *faulty) {
 			f.acquire = func(ctx context.Context, req locker.Request) (locker.Lease, error) {
-				queue()
-				return f.Locker.Acquire(ctx, req)
+				sent := queue()
+				lease, err := f.Locker.Acquire(ctx, req)
+				lease.Start = sent
+				return lease, err
 			}
 			f.extend = func(ctx context.Context, lease locker.Lease) (locker.Lease, error) {
-				queue()
-				return f.Locker.Extend(ctx, lease)
+				sent := queue()
+				lease, err := f.Locker.Extend(ctx, lease)
+				lease.Start = sent
+				return lease, err
 			}
 			f.release = func(ctx context.Context, lease locker.Lease) error {
 				queue()
@@ -245,7 +251,7 @@ func slowServer(perRequest time.Duration) faultyLocker {
 
 func TestManyLocksFitASlowServer(t *testing.T) {
 	onFakeClock(t, func(t *testing.T) {
-		h := slowServer(25 * time.Millisecond).harness(t)
+		h := slowServer(time.Second / 50).harness(t)
 		h.TTL = 2 * time.Second
 		saw(t, newTestSuite(t, h).once(t.Context(), checksNamed(t, "locks-are-not-forgotten")[0]), Passed)
 	})

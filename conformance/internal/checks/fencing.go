@@ -106,7 +106,7 @@ func tokenIsTheGrants(t *trial) {
 	client := t.clientOf(l)
 	key := t.key("")
 
-	lease := t.acquire(l, key)
+	lease := t.acquire(l, key, ttl(long))
 	same := func(lock string, got uint64, want uint64) {
 		if got != want {
 			t.Errorf(Fencing, "%s has token %d, but was granted with token %d", lock, got, want)

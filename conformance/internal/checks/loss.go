@@ -337,7 +337,7 @@ func locksAreNotForgotten(t *trial) {
 	cut := time.Now()
 	leases := make([]locker.Lease, len(locks))
 	t.parallel(len(locks), func(i int) { // roughly in the order of their deadlines
-		lease, granted := t.takeOver(observer, locks[i], cut.Add(t.freed()), ttl(long))
+		lease, granted := t.takeOver(observer, locks[i], cut.Add(t.freed()), ttl(max(long, 4*t.TTL)))
 		t.reportedLost(locks[i], granted)
 		// Other checks measure promptness. This one verifies that every timer fires.
 		t.endsBy(locks[i], granted.Add(t.TTL))

@@ -257,6 +257,14 @@ func TestManyLocksFitASlowServer(t *testing.T) {
 	})
 }
 
+func TestManyLocksWithALongTTL(t *testing.T) {
+	onFakeClock(t, func(t *testing.T) {
+		h := faultyLocker{}.harness(t)
+		h.TTL = time.Minute
+		saw(t, newTestSuite(t, h).once(t.Context(), checksNamed(t, "locks-are-not-forgotten")[0]), Passed)
+	})
+}
+
 // readsFirst is a safe backend whose Release needs two requests.
 func readsFirst(f *faulty) {
 	f.release = func(ctx context.Context, lease locker.Lease) error {

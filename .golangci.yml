@@ -45,7 +45,7 @@ linters:
         text: synctest\.Test
       - path: (^|/)url\.go$ # a backend registers its URL scheme there
         linters: [gochecknoinits]
-      - path: ^(bench|cmd|containers|examples|torture)/ # programs print
+      - path: ^(bench|cmd|containers|examples|internal/command|torture)/ # programs print
         linters: [forbidigo]
         text: fmt\.Print
 

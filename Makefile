@@ -101,7 +101,7 @@ model: ## run the Redlock model with 20,000 seeds
 
 update: ## regenerate testdata/ and docs/command.md; review the diff
 	go test . -count=1 -run '^(TestAPI|TestModules)$$' -update
-	go test ./cmd/locker -count=1 -run '^TestDocument$$' -update
+	go test ./internal/command -count=1 -run '^TestDocument$$' -update
 
 bin/etcd: tools/etcd/go.mod tools/etcd/go.sum
 	CGO_ENABLED=0 go build -C tools/etcd -o $(CURDIR)/bin/etcd go.etcd.io/etcd/server/v3

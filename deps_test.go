@@ -73,7 +73,9 @@ var importRules = map[string][]string{
 		"github.com/redis/go-redis/v9", "go.etcd.io/etcd/client/v3", "go.uber.org/zap", "github.com/jackc/pgx/v5",
 	},
 
-	"cmd": {
+	"cmd": {"internal/command"},
+
+	"internal/command": {
 		".", "job", "internal/clock", "conformance", "membackend", "filebackend", "redisbackend", "etcdbackend", "pgbackend",
 		"kubebackend", "sqlbackend/", "internal/backend/", "internal/lockurl", "golang.org/x/sys", "github.com/urfave/cli/v3",
 		"github.com/redis/go-redis/v9", "google.golang.org/grpc",

@@ -1,0 +1,137 @@
+package command
+
+import (
+	"cmp"
+	"context"
+	"log/slog"
+	"math/rand/v2"
+	"net/url"
+	"os"
+	"strings"
+	"time"
+
+	"github.com/urfave/cli/v3"
+
+	"github.com/locker/locker"
+	"github.com/locker/locker/internal/lockurl"
+
+	_ "github.com/locker/locker/filebackend"
+	_ "github.com/locker/locker/kubebackend"
+	_ "github.com/locker/locker/membackend"
+	_ "github.com/locker/locker/pgbackend"
+	_ "github.com/locker/locker/redisbackend"
+	_ "github.com/locker/locker/sqlbackend/mysql"
+	_ "github.com/locker/locker/sqlbackend/postgres"
+)
+
+// serverTimeout limits an attempt to connect, a review and a clean-up.
+const serverTimeout = 10 * time.Second
+
+// target is the backend that a command uses.
+type target struct {
+	url    string
+	parsed *url.URL
+}
+
+func parseTarget(raw string) (target, error) {
+	parsed, warnings, err := lockurl.Parse(raw, locker.Schemes())
+	if err != nil {
+		if _, _, err := lockurl.Parse(raw, []string{"etcd", "etcds"}); err == nil {
+			return target{}, usagef("this build does not support etcd; install locker without -tags noetcd")
+		}
+		return target{}, &locker.Error{Op: "open", Err: err}
+	}
+	for _, warning := range warnings {
+		advise("%s", warning)
+	}
+	return target{raw, parsed}, nil
+}
+
+// flagTarget returns the backend that --url or LOCKER_URL names, or else the default.
+func flagTarget(cmd *cli.Command) (target, error) {
+	env, inEnv := os.LookupEnv("LOCKER_URL")
+	if raw := cmp.Or(cmd.String("url"), env); raw != "" {
+		return parseTarget(raw)
+	}
+	if cmd.IsSet("url") {
+		return target{}, usagef(`--url is empty and LOCKER_URL names no backend; name a server, or "file:" for locks on this host`)
+	}
+	if inEnv {
+		report := advise
+		if cmd.Name == "run" { // a job on another host may hold the same key
+			report = warn
+		}
+		report("LOCKER_URL is empty, so locks are local to this host")
+	}
+	return parseTarget("file:")
+}
+
+// argumentTarget is like flagTarget, but also accepts the URL as the only argument.
+func argumentTarget(cmd *cli.Command) (target, error) {
+	switch {
+	case cmd.NArg() > 1, cmd.NArg() == 1 && cmd.String("url") != "":
+		return target{}, usagef("expected one URL")
+	case cmd.Args().First() == "":
+		return flagTarget(cmd)
+	}
+	return parseTarget(cmd.Args().First())
+}
+
+// sharedTarget is like flagTarget, but refuses a backend that other processes cannot see.
+func sharedTarget(cmd *cli.Command) (target, error) {
+	t, err := flagTarget(cmd)
+	if err == nil && t.inMemory() {
+		err = usagef(`mem:// locks exclude no other process; use "file:" or a server`)
+	}
+	return t, err
+}
+
+func (t target) inMemory() bool { return t.parsed.Scheme == "mem" }
+func (t target) isServer() bool { return t.parsed.Scheme != "file" && !t.inMemory() }
+
+// isAdvisory reports whether the backend uses PostgreSQL advisory locks.
+func (t target) isAdvisory() bool {
+	return strings.HasPrefix(t.parsed.Scheme, "postgres") && !strings.HasSuffix(t.parsed.Scheme, "+table")
+}
+
+// withDefault sets a URL parameter unless it is already set.
+func (t target) withDefault(name, value string) target {
+	u, query := *t.parsed, t.parsed.Query()
+	if query.Has(name) {
+		return t
+	}
+	query.Set(name, value)
+	u.RawQuery = strings.ReplaceAll(query.Encode(), "+", "%20")
+	return target{u.String(), &u}
+}
+
+// withoutDDL is for commands that take no lock. They must not create a sequence or a table,
+// because the application's role may be unable to use one that the operator owns.
+func (t target) withoutDDL() target {
+	if s := t.parsed.Scheme; strings.HasPrefix(s, "postgres") || s == "mysql" || s == "mariadb" {
+		return t.withDefault("ddl", "false")
+	}
+	return t
+}
+
+// open makes one attempt to connect. The logger may be nil.
+func (t target) open(ctx context.Context, logger *slog.Logger) (locker.Locker, error) {
+	ctx, cancel := context.WithTimeout(ctx, serverTimeout)
+	defer cancel()
+	return locker.OpenLocker(ctx, t.url, locker.Config{Logger: logger})
+}
+
+// connect opens the backend, retrying an outage for up to wait. It returns the time that is left to
+// wait for the lock. Unlike locker.WithConnectWait it never cuts an attempt short, so
+// connecting does not use up a short --wait.
+func (t target) connect(ctx context.Context, logger *slog.Logger, wait time.Duration) (locker.Locker, time.Duration, error) {
+	defer afterLongWait(func(context.Context) { printMessage("waiting for a connection to the server") })()
+	deadline := time.Now().Add(wait)
+	for delay := 50 * time.Millisecond; ; delay = min(2*delay, time.Second) {
+		l, err := t.open(ctx, logger)
+		left := time.Until(deadline)
+		if !isOutage(err) || left <= 0 || !sleep(ctx, min(delay/2+rand.N(delay), left)) {
+			return l, max(left, min(wait, time.Second)), err
+		}
+	}
+}

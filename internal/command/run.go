@@ -1,0 +1,272 @@
+package command
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"maps"
+	"os"
+	"os/exec"
+	"slices"
+	"strconv"
+	"strings"
+	"sync/atomic"
+	"time"
+
+	"github.com/locker/locker"
+	"github.com/locker/locker/internal/command/supervise"
+)
+
+// job is one invocation of run.
+type job struct {
+	runOptions
+	signals  supervise.Signals
+	warnings atomic.Int64      // how many the library has logged
+	expiring chan *locker.Lock // receives a lock whose grace period has begun
+
+	locks   []*locker.Lock // in the order of keys; nil until all are held
+	granted time.Time      // when all were held
+	exit    childExit      // of the last child
+	started bool           // the command has been started
+
+	recordEnv map[string]string // the variables that describe a recorded run
+	succeeded bool              // a success has been recorded, or may have been
+}
+
+func newJob(o runOptions) *job {
+	return &job{runOptions: o, signals: supervise.CatchSignals(), expiring: make(chan *locker.Lock, 1)}
+}
+
+func (j *job) run(ctx context.Context, t target) error {
+	logger := slog.New(warningHandler{printed: &j.warnings})
+	stop := j.handleSignals(func(err error) { os.Exit(exitCode(err)) }) // there is nothing to release yet
+	l, wait, err := t.connect(ctx, logger, j.wait)
+	stop()
+	if err != nil {
+		return err
+	}
+	defer l.Close()
+	if l.Capabilities().EarlyFree&locker.EarlyFreeEviction != 0 { // a lock can be granted twice
+		printWithheld()
+	}
+	if caps := l.Capabilities(); j.shared && !caps.Shared {
+		return usagef("--shared: the %s backend has no shared locks", caps.Backend)
+	}
+	if j.record {
+		if err := j.checkRecords(ctx, l); err != nil {
+			return err
+		}
+	}
+	client, err := locker.New(l, j.clientOptions(logger, wait)...)
+	if err != nil {
+		return usageError{err}
+	}
+	result := j.hold(ctx, client)
+	return cmp.Or(j.close(ctx, client), result)
+}
+
+func (j *job) clientOptions(logger *slog.Logger, wait time.Duration) []locker.Option {
+	options := []locker.Option{
+		locker.WithTTL(j.ttl),
+		locker.WithHeartbeat(min(j.ttl/3, (j.ttl-j.grace)/2)), // leaves time to retry before the grace period
+		locker.WithWarning(j.grace, j.noteExpiring),
+		locker.WithHolder(j.label()),
+		locker.WithPermits(j.permits),
+		locker.WithLogger(logger),
+	}
+	if j.shared {
+		options = append(options, locker.WithShared())
+	}
+	if j.noWait {
+		options = append(options, locker.WithNoWait())
+	}
+	if wait > 0 {
+		options = append(options, locker.WithWait(wait))
+	}
+	if j.minHold > 0 {
+		options = append(options, locker.WithMinHold(j.minHold))
+	}
+	if j.maxHold > 0 {
+		options = append(options, locker.WithMaxHold(j.maxHold))
+	}
+	return options
+}
+
+// noteExpiring does not block, because the child may have exited.
+func (j *job) noteExpiring(lock *locker.Lock) {
+	select {
+	case j.expiring <- lock:
+	default:
+	}
+}
+
+// hold acquires the locks, runs the child and releases them.
+func (j *job) hold(ctx context.Context, client *locker.Client) error {
+	ctx, interrupt := context.WithCancelCause(ctx)
+	defer interrupt(nil)
+	stopSignals, stopNotice := j.handleSignals(interrupt), j.explainWait(client.Locker())
+	endWait := func() {
+		stopNotice()
+		stopSignals()
+	}
+	compensated := false
+	err := client.DoAll(ctx, j.keys(), func(held context.Context, locks map[string]*locker.Lock) error {
+		if endWait(); ctx.Err() != nil {
+			return ctx.Err()
+		}
+		j.granted = time.Now()
+		for _, key := range j.keys() {
+			j.locks = append(j.locks, locks[key])
+		}
+		if j.record {
+			j.runRecorded(held, client)
+		} else {
+			j.runProgram()
+		}
+		// Compensate before the release, so that nobody else starts first if renewals recover.
+		if lock := j.exit.expiring; lock != nil && j.valid() {
+			j.compensate(lock.Key(), lock.Token(), "expiring")
+			compensated = true
+		}
+		return nil
+	})
+	endWait()
+	lost, isLost := errors.AsType[*locker.LostError](err)
+	switch {
+	case ctx.Err() != nil:
+		return context.Cause(ctx)
+	case j.locks == nil:
+		return j.notAcquired(err)
+	case j.succeeded: // the next run may skip the period, so a later loss must not undo the work
+		return j.exit.status
+	case j.exit.err != nil:
+		return cannotRun(j.exit.program, j.exit.err, "")
+	case compensated:
+		return exitError(exitLost)
+	case isLost:
+		j.compensate(lost.Key, lost.Token, lost.Reason.String())
+		return exitError(exitLost)
+	}
+	return j.exit.status
+}
+
+// recheckExpiring prepares for a child. A lock may have entered its grace period before, such as
+// during the wait for another, which matters only if it has not been renewed since.
+func (j *job) recheckExpiring() {
+	select {
+	case <-j.expiring:
+	default:
+	}
+	for _, lock := range j.locks {
+		if time.Until(lock.Deadline()) <= j.grace {
+			j.noteExpiring(lock)
+		}
+	}
+}
+
+// valid reports whether every lock is still held.
+func (j *job) valid() bool {
+	return !slices.ContainsFunc(j.locks, func(l *locker.Lock) bool { return l.Err() != nil })
+}
+
+// explainWait says why a long wait lasts, unless the backend has logged a reason.
+func (j *job) explainWait(l locker.Locker) (stop func()) {
+	before := j.warnings.Load()
+	return afterLongWait(func(ctx context.Context) {
+		if j.warnings.Load() > before {
+			return
+		}
+		if what := j.awaited(ctx, l); ctx.Err() == nil {
+			printMessage("waiting for %s", what)
+		}
+	})
+}
+
+func (j *job) awaited(ctx context.Context, l locker.Locker) string {
+	switch {
+	case len(j.extraKeys) > 0:
+		return fmt.Sprintf("the keys %q", j.keys())
+	case j.permits > 1:
+		return fmt.Sprintf("one of the %d permits of %q", j.permits, j.key)
+	}
+	ctx, cancel := context.WithTimeout(ctx, longWait)
+	defer cancel()
+	switch h, err := inspect(ctx, l, j.key); {
+	case isOutage(err):
+		return "the server, which is unavailable"
+	case err == nil && h.held():
+		return fmt.Sprintf("%q, which is held by %s", j.key, h.holders())
+	}
+	return strconv.Quote(j.key)
+}
+
+// notAcquired reports a conflict. It returns any other error, such as an outage during the wait.
+func (j *job) notAcquired(err error) error {
+	if e, ok := errors.AsType[*locker.Error](err); ok && e.Op == "do" { // DoAll refused its arguments
+		return usageError{e.Err}
+	}
+	gaveUp := j.noWait || j.wait > 0 && errors.Is(err, context.DeadlineExceeded)
+	if !gaveUp || !errors.Is(err, locker.ErrHeld) {
+		return err
+	}
+	if j.heldCode != exitOK {
+		held, _ := errors.AsType[*locker.HeldError](err)
+		printMessage("%s; %s was not started", j.conflict(cmp.Or(held, &locker.HeldError{Key: j.key})), j.program())
+	}
+	return exitError(j.heldCode)
+}
+
+func (j *job) conflict(held *locker.HeldError) string {
+	if j.permits > 1 {
+		return fmt.Sprintf("all %d permits are taken", j.permits)
+	}
+	text := fmt.Sprintf("%q is held by %s", held.Key, cmp.Or(display(held.Holder), "another client"))
+	if held.Remaining > 0 {
+		text += fmt.Sprintf(" (expires in %s unless renewed)", shortDuration(held.Remaining))
+	}
+	return text
+}
+
+// compensate reports a loss and runs --on-lost, unless the command has not been started.
+func (j *job) compensate(key string, token uint64, reason string) {
+	printMessage("the lock %q (token %d) was lost: %s", key, token, reason)
+	if j.onLost == "" || !j.started {
+		return
+	}
+	undo := exec.Command("sh", "-c", j.onLost) //nolint:noctx // nothing may cut it short
+	undo.Stdin, undo.Stdout, undo.Stderr = os.Stdin, os.Stdout, os.Stderr
+	undo.Env = append(j.environment(), "LOCKER_REASON="+reason, "LOCKER_LOST_KEY="+key)
+	defer j.handleSignals(func(err error) { j.exit.interrupt = err })() // Ctrl-Z must still stop locker
+	if err := undo.Run(); err != nil {
+		printMessage("--on-lost: %v", err)
+	}
+}
+
+// environment returns the child's environment. It removes the variables of an enclosing run,
+// because many programs use the first of two values. A run without a record keeps those of an
+// enclosing record, so that its command can save that job's checkpoints.
+func (j *job) environment() []string {
+	var tokens []string
+	for _, lock := range j.locks {
+		tokens = append(tokens, strconv.FormatUint(lock.Token(), 10))
+	}
+	own := map[string]string{
+		"LOCKER_KEY":    j.locks[0].Key(),
+		"LOCKER_SLOT":   strconv.Itoa(j.locks[0].Slot()),
+		"LOCKER_TOKEN":  tokens[0],
+		"LOCKER_TOKENS": strings.Join(tokens, " "),
+		"LOCKER_TTL":    j.ttl.String(),
+	}
+	maps.Copy(own, j.recordEnv)
+	env := slices.DeleteFunc(os.Environ(), func(v string) bool {
+		name, _, _ := strings.Cut(v, "=")
+		_, replaced := own[name]
+		return replaced || name == "LOCKER_REASON" || name == "LOCKER_LOST_KEY"
+	})
+	for name, value := range own {
+		env = append(env, name+"="+value)
+	}
+	return env
+}

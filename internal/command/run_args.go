@@ -1,0 +1,104 @@
+package command
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"io/fs"
+	"os/exec"
+	"slices"
+	"strings"
+	"syscall"
+
+	"github.com/locker/locker/internal/lockurl"
+)
+
+// The checks in this file detect mistakes that parse correctly, but would run the wrong program or
+// take the wrong lock.
+
+func (c commandLine) checkRun() error {
+	if err := cmp.Or(c.checkValues(), c.checkSwitch("no-wait"), c.checkSwitch("shared"), c.checkSwitch("s")); err != nil {
+		return err
+	}
+	argv := c.operands
+	switch {
+	case c.command.IsSet("command") && len(argv) > 0:
+		return usagef("-c takes one argument and replaces the command; put the script in quotes")
+	case strings.TrimSpace(c.command.String("command")) == "" && len(argv) == 0:
+		return usagef("missing command; write it after --, as in: locker run -- sleep 1")
+	case c.dashes || len(c.options) == 0 || len(argv) < 2 || argv[0] != "true" && argv[0] != "false":
+		return nil
+	}
+	if last := c.options[len(c.options)-1]; last.value == nil && !strings.Contains(last.word, "=") {
+		return usagef("%[2]q would run as the command; write %[1]s=%[2]s", last.word, argv[0])
+	}
+	return nil
+}
+
+// reservedKeys are the flags that --key never takes as its value. The list must not grow: any other
+// word, such as "-n", may be the key of an existing lock.
+var reservedKeys = []string{"url", "key", "ttl", "wait", "no-wait", "max-hold", "grace", "on-lost", "help", "h"}
+
+// ordinaryValues are the flags that older flags take as their value. Every new flag of run belongs here,
+// because an existing command line may use its name as a value.
+var ordinaryValues = []string{"shared", "s", "record", "recover", "once-per", "time-zone", "verbose"}
+
+// checkValues detects a flag that has consumed the next one, as in "--key $UNSET --no-wait".
+func (c commandLine) checkValues() error {
+	for _, o := range c.options {
+		if o.value == nil {
+			continue
+		}
+		value, name := *o.value, flagName(*o.value)
+		ordinary := slices.Contains(ordinaryValues, name) && !slices.Contains(ordinaryValues, flagName(o.word))
+		isFlag := strings.HasPrefix(value, "-") && c.lookup(name) != nil && !ordinary
+		switch {
+		case isFlag && o.is("key") && !slices.Contains(reservedKeys, name):
+			warn("locking the key %[1]q, which is also a flag; write --key=%[1]s to confirm", value)
+		case isFlag, value == "--" && (!c.dashes || !o.is("key")): // a second "--" shows that the first is the key
+			return usagef("%[1]s has no value before %[2]s; if that is the value, write %[1]s=%[2]s", o.word, value)
+		case strings.HasPrefix(value, "--"):
+			advise("using %q as the value of %s", value, o.word)
+		}
+	}
+	return nil
+}
+
+// lookPath finds the job's program. If no "--" precedes it, it may be a misplaced key or URL.
+func (c commandLine) lookPath(name string) (string, error) {
+	var hint string
+	switch {
+	case c.dashes || len(c.operands) < 2:
+	case lockurl.LooksLikeURL(name):
+		hint = "; did you mean --url " + name + "?"
+	case !c.command.IsSet("key"):
+		hint = "; did you mean --key " + name + "?"
+	}
+	path, err := exec.LookPath(name)
+	if err != nil {
+		return "", cannotRun(name, err, hint)
+	}
+	if !c.dashes && slices.Contains(c.operands, "--") {
+		advise("running %q, not the command after -- (put -- before it to confirm)%s", name, hint)
+	}
+	return path, nil
+}
+
+// cannotRun reports why a program did not start, and returns the exit code that a shell would.
+func cannotRun(name string, err error, hint string) error {
+	code, cause := exitCannotRun, err
+	if e, ok := errors.AsType[*exec.Error](err); ok {
+		cause = e.Err
+	}
+	switch {
+	case errors.Is(err, exec.ErrNotFound), errors.Is(err, fs.ErrNotExist):
+		code, cause = exitNotFound, errors.New("no such command")
+		if _, err := exec.LookPath(name); err == nil {
+			cause = errors.New("interpreter not found; check the #! line, which must not end in a carriage return")
+		}
+	case errors.Is(err, syscall.ENOEXEC):
+		cause = fmt.Errorf("%w: a script must begin with #!, as in #!/bin/sh", cause)
+	}
+	printMessage("%s: %v%s", name, cause, hint)
+	return exitError(code)
+}

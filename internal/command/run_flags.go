@@ -1,0 +1,284 @@
+package command
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"os"
+	"path/filepath"
+	"runtime"
+	"slices"
+	"strings"
+	"time"
+	"unicode/utf8"
+
+	"github.com/urfave/cli/v3"
+
+	"github.com/locker/locker"
+	"github.com/locker/locker/internal/command/supervise"
+)
+
+const runHelp = `Waits for the lock, renews it while COMMAND runs, and then releases it.
+COMMAND gets locker's standard streams, terminal and signals, and these
+environment variables:
+
+  LOCKER_KEY     the key; with --permits, the key of the slot
+  LOCKER_TOKEN   the fencing token, greater than any earlier one for that key
+  LOCKER_TOKENS  the tokens of --key and each --extra-key, space-separated
+  LOCKER_SLOT    the slot, from 0 to one less than --permits
+  LOCKER_TTL     the TTL
+
+If renewals keep failing, COMMAND gets SIGTERM one --grace period before the
+lock expires, and SIGKILL when it expires. If the lock is revoked or
+--max-hold is reached, it gets SIGTERM at once and SIGKILL after --grace.
+Then --on-lost runs, and locker exits with 76. On Linux these signals go to
+all of COMMAND's descendants, and elsewhere to its process group.
+
+--on-lost gets the same variables, LOCKER_LOST_KEY, and LOCKER_REASON, which
+is "expiring", "expired", "taken", "disconnected" or "max hold".
+
+Runs with --shared hold the key together. A waiting run without it stops new
+ones. Their tokens are in no particular order, so do not write with them.
+
+--record, --recover and --once-per keep a record of the key's runs beside
+the lock. A run succeeds if COMMAND exits with 0 without being told to stop.
+Any other run is unfinished. COMMAND and --recover can then call "locker
+checkpoint", and also get these variables, which are empty if unknown:
+
+  LOCKER_CHECKPOINT         the last checkpoint since the last success
+  LOCKER_CHECKPOINT_PERIOD  the period that saved it
+  LOCKER_PREVIOUS_TOKEN     the token of the last run that started COMMAND
+  LOCKER_PREVIOUS_OUTCOME   "succeeded", "failed" or "vanished"
+  LOCKER_PERIOD             the start of this period, in RFC 3339
+  LOCKER_LAST_PERIOD        the last period that succeeded
+
+If --recover fails, COMMAND does not start, and locker exits with the
+script's code.
+
+Without --wait, locker waits for the lock indefinitely, but gives up if the
+server is unavailable. Other clients can read the key, so set --key if the
+arguments contain secrets.
+
+Examples:
+  # One at a time on this host.
+  locker run -- ./report.sh
+
+  # Once a day, although cron starts it on several hosts.
+  locker run --url redis://db1 --key report -n --once-per 1d -- ./report.sh
+
+  # Clean up first if the last run failed or crashed.
+  locker run --key import --recover ./clean-up.sh -- ./import.sh
+
+  # Wait for up to a minute, and undo the work if the lock is lost.
+  locker run --key migrate --wait 1m --on-lost ./undo.sh -- ./migrate.sh`
+
+// runOptions is the command line of run.
+type runOptions struct {
+	key, holder, onLost string
+	extraKeys           []string
+	ttl, grace, wait    time.Duration
+	minHold, maxHold    time.Duration
+	noWait, shared      bool
+	permits, heldCode   int
+	recordOptions
+
+	argv []string // the child's
+	path string   // of its program
+}
+
+func runCommand(line *commandLine) *cli.Command {
+	var o runOptions
+	return &cli.Command{
+		Name:                      "run",
+		Usage:                     "hold a lock while a command runs",
+		UsageText:                 "locker run [options] -- COMMAND [ARGUMENT...]\nlocker run [options] -c SCRIPT",
+		Description:               runHelp,
+		Flags:                     append(o.flags(), o.recordFlags()...),
+		UseShortOptionHandling:    true,
+		DisableSliceFlagSeparator: true, // keys may contain commas
+		Action: func(ctx context.Context, cmd *cli.Command) error {
+			if !supervise.Supported {
+				printMessage("not supported on %s, where locker cannot stop a command that loses its lock", runtime.GOOS)
+				return exitError(exitCannotRun)
+			}
+			if err := o.parse(line); err != nil {
+				return err
+			}
+			t, err := sharedTarget(cmd)
+			if err != nil {
+				return err
+			}
+			if t.isServer() && !cmd.IsSet("key") && len(o.argv) > 1 {
+				advise("the command's arguments are stored on the server as the lock's key; set --key")
+			}
+			if t.isAdvisory() && o.holder != "" { // advisory locks have no label, but sessions do
+				t = t.withDefault("application_name", o.holder)
+			}
+			return newJob(o).run(ctx, t)
+		},
+	}
+}
+
+func (o *runOptions) flags() []cli.Flag {
+	return []cli.Flag{
+		&cli.StringFlag{
+			Name: "key", Destination: &o.key,
+			Usage: "the lock's `NAME`", DefaultText: "the command and its arguments",
+		},
+		&cli.StringSliceFlag{
+			Name: "extra-key", Destination: &o.extraKeys,
+			Usage: "also lock `NAME`; the command runs only while it has every key",
+		},
+		&cli.IntFlag{
+			Name: "permits", Destination: &o.permits, Value: 1,
+			Usage: "allow up to `N` holders of each key",
+		},
+		&cli.BoolFlag{
+			Name: "shared", Aliases: []string{"s"}, Destination: &o.shared,
+			Usage: "lock as a reader, which excludes only runs without --shared",
+		},
+		&cli.StringFlag{
+			Name: "holder", Destination: &o.holder,
+			Usage: "the `LABEL` that others see", DefaultText: "user, host, pid and program name",
+		},
+		&durationFlag{
+			Name: "ttl", Destination: &o.ttl, Value: 15 * time.Second,
+			Usage: "how long the lock outlasts a dead holder, from 10ms to 24d",
+		},
+		&durationFlag{
+			Name: "wait", Destination: &o.wait,
+			Usage: "how long to wait for the server and the lock",
+		},
+		&cli.BoolFlag{
+			Name: "no-wait", Aliases: []string{"n", "nb", "nonblock"}, Destination: &o.noWait,
+			Usage: "exit at once if the lock is held",
+		},
+		&durationFlag{
+			Name: "timeout", Aliases: []string{"w"},
+			Usage: "like --wait, but 0 means --no-wait, as in flock",
+		},
+		&cli.IntFlag{
+			Name: "conflict-exit-code", Aliases: []string{"E"}, Destination: &o.heldCode, Value: exitHeld,
+			Usage: "exit with `CODE` if COMMAND is skipped; 0 also prints nothing",
+		},
+		&durationFlag{
+			Name: "min-hold", Destination: &o.minHold,
+			Usage: "keep the lock for at least this long, even if the command exits sooner",
+		},
+		&durationFlag{
+			Name: "max-hold", Destination: &o.maxHold,
+			Usage: "stop the command after this long; a wait for keys does not count",
+		},
+		&durationFlag{
+			Name: "grace", Destination: &o.grace,
+			Usage: "the time from SIGTERM to SIGKILL, up to 2/3 of the TTL", DefaultText: "1/3",
+		},
+		&cli.StringFlag{
+			Name: "on-lost", Destination: &o.onLost,
+			Usage: "if the lock is lost, run `SCRIPT` with sh after the command has exited",
+		},
+		&cli.StringFlag{
+			Name: "command", Aliases: []string{"c"}, OnlyOnce: true,
+			Usage: "run `SCRIPT` with sh instead of COMMAND",
+		},
+	}
+}
+
+// parse validates the command line and fills in defaults.
+func (o *runOptions) parse(line *commandLine) (err error) {
+	cmd := line.command
+	o.argv = line.operands
+	if err := cmp.Or(line.checkRun(), o.checkRanges(cmd), o.parseRecord(line)); err != nil {
+		return err
+	}
+	if o.shared && o.record {
+		return usagef("--shared cannot be combined with --record, --recover or --once-per: a job has one holder")
+	}
+	if cmd.IsSet("command") {
+		o.argv = []string{"sh", "-c", cmd.String("command")}
+	}
+	if cmd.IsSet("timeout") {
+		o.wait = cmd.Duration("timeout")
+		o.noWait = o.wait == 0
+	}
+	o.grace = cmp.Or(o.grace, o.ttl/3)
+	if err := o.parseKeys(cmd); err != nil {
+		return err
+	}
+	o.path, err = line.lookPath(o.argv[0])
+	return err
+}
+
+func (o *runOptions) checkRanges(cmd *cli.Command) error {
+	switch {
+	case o.ttl < locker.MinTTL || o.ttl > locker.MaxTTL:
+		return usagef("--ttl %v: must be between %v and %dd", o.ttl, locker.MinTTL, locker.MaxTTL/day)
+	case cmd.IsSet("wait") && o.noWait, cmd.IsSet("timeout") && (cmd.IsSet("wait") || o.noWait):
+		return usagef("use only one of --wait, --no-wait and -w")
+	case cmd.IsSet("wait") && o.wait <= 0:
+		return usagef("--wait %v: must be positive; use --no-wait to try once", o.wait)
+	case cmd.Duration("timeout") < 0:
+		return usagef("-w %v: must not be negative", cmd.Duration("timeout"))
+	case o.minHold < 0:
+		return usagef("--min-hold %v: must not be negative", o.minHold)
+	case cmd.IsSet("max-hold") && o.maxHold <= 0:
+		return usagef("--max-hold %v: must be positive", o.maxHold)
+	case o.maxHold > 0 && o.minHold > o.maxHold:
+		return usagef("--min-hold must not exceed --max-hold")
+	case cmd.IsSet("grace") && (o.grace <= 0 || o.grace > o.ttl*2/3):
+		return usagef("--grace %v: must be positive and at most two thirds of the TTL (%v)", o.grace, o.ttl)
+	case o.permits < 1 || o.permits > locker.MaxPermits:
+		return usagef("--permits %d: must be between 1 and %d", o.permits, locker.MaxPermits)
+	case o.shared && o.permits > 1:
+		return usagef("--shared cannot be combined with --permits: the number of readers is unlimited")
+	case o.shared && o.minHold > 0:
+		return usagef("--shared cannot be combined with --min-hold: a reader does not stop another run")
+	case o.heldCode < 0 || o.heldCode > 255:
+		return usagef("-E %d: must be between 0 and 255", o.heldCode)
+	}
+	return nil
+}
+
+func (o *runOptions) parseKeys(cmd *cli.Command) error {
+	switch {
+	case cmd.IsSet("key") && o.key == "":
+		return usagef("--key is empty")
+	case slices.Contains(o.extraKeys, ""):
+		return usagef("--extra-key is empty")
+	case o.key == "" && len(o.extraKeys) > 0:
+		return usagef("--extra-key requires --key")
+	case o.key == "":
+		// Every version must derive the same key, or they would not exclude each other.
+		o.key = strings.Join(o.argv, " ")
+		if len(o.key) > locker.MaxKeyLength || !utf8.ValidString(o.key) {
+			return usagef("the command is too long for a key, or is not UTF-8; set --key")
+		}
+		if len(o.argv) > 1 {
+			hideArguments(o.key, o.program())
+		}
+	case cmd.Count("key") > 1:
+		advise("only the last --key is locked; use --extra-key to lock several keys")
+	}
+	for _, key := range o.keys() {
+		if err := (locker.Request{Key: key, ID: "x", TTL: o.ttl, Holder: o.holder}).Validate(); err != nil {
+			return usageError{err}
+		}
+		noteKey(key)
+	}
+	noteName(o.holder)
+	return nil
+}
+
+func (o *runOptions) keys() []string { return append([]string{o.key}, o.extraKeys...) }
+
+// program names the child without its arguments, which may contain secrets.
+func (o *runOptions) program() string { return filepath.Base(o.argv[0]) }
+
+func (o *runOptions) label() string {
+	if o.holder != "" {
+		return o.holder
+	}
+	host, _ := os.Hostname() // the label is useful without it
+	user := cmp.Or(os.Getenv("USER"), os.Getenv("LOGNAME"), fmt.Sprint("uid ", os.Getuid()))
+	return strings.ToValidUTF8(fmt.Sprintf("%.64s@%s pid %d: %s", user, host, os.Getpid(), o.program()), "?")
+}

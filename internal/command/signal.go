@@ -1,0 +1,65 @@
+package command
+
+import (
+	"context"
+	"errors"
+	"os"
+	"os/signal"
+	"syscall"
+)
+
+// signalError ends the program with the signal that killed the child or interrupted a wait.
+type signalError struct {
+	signal    syscall.Signal
+	childOnly bool // the child had the terminal, so locker's process group did not get the signal
+}
+
+func (e signalError) Error() string { return e.signal.String() }
+
+// untilSignal returns a context that the first SIGINT or SIGTERM cancels. A second one is fatal.
+func untilSignal(ctx context.Context) (context.Context, func()) {
+	ctx, cancel := context.WithCancelCause(ctx)
+	signals := make(chan os.Signal, 1)
+	signal.Notify(signals, os.Interrupt, syscall.SIGTERM)
+	go func() {
+		select {
+		case s := <-signals:
+			signal.Stop(signals)
+			cancel(signalError{signal: s.(syscall.Signal)})
+		case <-ctx.Done():
+		}
+	}()
+	return ctx, func() {
+		signal.Stop(signals)
+		cancel(nil)
+	}
+}
+
+// interruptedBy returns the signalError that canceled ctx, or nil.
+func interruptedBy(ctx context.Context) error {
+	if s, ok := errors.AsType[signalError](context.Cause(ctx)); ok {
+		return s
+	}
+	return nil
+}
+
+// handleSignals calls interrupt for each fatal signal that arrives while there is no child.
+func (j *job) handleSignals(interrupt func(error)) (stop func()) {
+	return background(func(ctx context.Context) {
+		j.signals.Handle(ctx, func(s syscall.Signal) { interrupt(signalError{signal: s}) })
+	})
+}
+
+// background runs f on a goroutine. stop cancels f's context and waits. It may be called again.
+func background(f func(context.Context)) (stop func()) {
+	ctx, cancel := context.WithCancel(context.Background())
+	done := make(chan struct{})
+	go func() {
+		defer close(done)
+		f(ctx)
+	}()
+	return func() {
+		cancel()
+		<-done
+	}
+}

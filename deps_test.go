@@ -19,11 +19,13 @@ const self = "github.com/locker/locker"
 // library and the same tree: packages of this module by path, and other modules by name. An entry
 // that ends in a slash allows a whole tree. The nearest enclosing rule applies.
 var importRules = map[string][]string{
-	".": {"internal/clock", "internal/lockurl", "internal/renewal", "github.com/google/uuid"},
+	".": {"internal/clock", "internal/lockurl", "internal/polling", "internal/renewal", "github.com/google/uuid"},
 
 	"internal/renewal": {},
 
 	"internal/lockurl": {},
+
+	"internal/polling": {},
 
 	"job": {"."},
 
@@ -40,7 +42,7 @@ var importRules = map[string][]string{
 
 	"pgbackend": {".", "internal/clock", "internal/backend/", "github.com/jackc/pgx/v5"},
 
-	"casbackend": {".", "internal/backend"},
+	"casbackend": {".", "internal/backend", "internal/polling"},
 
 	"kubebackend": {".", "internal/clock", "internal/backend/", "casbackend"},
 

@@ -8,13 +8,24 @@ import (
 	"time"
 
 	"github.com/locker/locker"
+	"github.com/locker/locker/internal/polling"
 )
 
 // Inspect implements [locker.Inspector]. The number of waiters is unknown.
 func (b *Backend) Inspect(ctx context.Context, key string) (h locker.Holding, err error) {
 	err = b.call(ctx, "inspect", key, func(ctx context.Context) error {
+		isPoll := polling.IsMarked(ctx)
+		if isPoll {
+			if streamed, ok := b.followed(key); ok {
+				h = streamed
+				return nil
+			}
+		}
 		return b.attempt(ctx, key, func(_ context.Context, e Entry) error {
 			h = holding(key, e)
+			if isPoll {
+				b.follow(key, e)
+			}
 			return nil
 		})
 	})
@@ -70,11 +81,20 @@ func (b *Backend) listPage(ctx context.Context, cursor string, previous []Entry)
 // Break implements [locker.Breaker]. The holder notices at its next renewal.
 func (b *Backend) Break(ctx context.Context, held locker.Holding) error {
 	return b.call(ctx, "break", held.Key, func(ctx context.Context) error {
+		mayHaveFreed := false // by a write whose reply was lost
 		return b.update(ctx, held.Key, func(ctx context.Context, e Entry) error {
-			if !e.held() || e.Token != held.Token || isReserved(held.Key) {
+			ended := !e.held() || e.Token != held.Token || isReserved(held.Key)
+			switch {
+			case ended && mayHaveFreed:
+				return nil
+			case ended:
 				return locker.ErrLost
 			}
-			return b.free(ctx, held.Key, e.Version, Record{Token: e.Token})
+			err := b.free(ctx, held.Key, e.Version, Record{Token: e.Token})
+			if errors.Is(err, ErrTransient) && !errors.Is(err, locker.ErrRefused) {
+				mayHaveFreed = true
+			}
+			return err
 		})
 	})
 }

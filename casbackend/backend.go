@@ -42,12 +42,14 @@ type Backend struct {
 	allowance  time.Duration // its resolution and skew
 	prunes     bool          // records are deleted without a floor
 
-	finished backend.Finished // requests that must not be granted again
-	released backend.Finished // leases that this Backend has released, or may have
-	yielding sync.Map         // IDs of the leases in releaseAndYield
-	waiters  waiters
-	clock    clockCheck
-	wrote    chan struct{} // holds a value if a record was written since the collector last looked
+	finished  backend.Finished // requests that must not be granted again
+	released  backend.Finished // leases that this Backend has released, or may have
+	yielding  sync.Map         // IDs of the leases in releaseAndYield
+	waiters   waiters
+	followers followers
+	repeats   repeater // of writes
+	clock     clockCheck
+	wrote     chan struct{} // holds a value if a record was written since the collector last looked
 }
 
 // New returns a Backend on store. If the store is a [Deleter] or a [Pruner], New deletes one batch
@@ -64,6 +66,7 @@ func New(ctx context.Context, store Store, opts Options) (*Backend, error) {
 		return nil, backend.Wrap(opts.Name, "open", "", errors.New("the poll interval must be at least 1ms"))
 	}
 	b := &Backend{store: store, opts: opts, gate: backend.NewGate(), wrote: make(chan struct{}, 1)}
+	b.followers.byKey = make(map[string]*follower)
 	if b.records, _ = store.(locker.RecordStore); b.records == nil {
 		b.records = chunks{b}
 	}
@@ -133,9 +136,14 @@ const attemptTimeout = 10 * time.Second
 
 var errTimeout = backend.Unavailable(errors.New("the store did not reply in time"))
 
-// update reads the key and calls decide, which may write it. After a conflict it starts over, at
-// once the first time and then with a growing pause.
+// update reads the key and calls decide, which may write it. It starts over after a conflict, and
+// after a transient error, so decide must recognize the effect of its own earlier write.
 func (b *Backend) update(ctx context.Context, key string, decide func(context.Context, Entry) error) error {
+	return b.repeats.do(ctx, func(ctx context.Context) error { return b.contend(ctx, key, decide) })
+}
+
+// contend makes attempts until one meets no conflict: the second at once, and then with a growing pause.
+func (b *Backend) contend(ctx context.Context, key string, decide func(context.Context, Entry) error) error {
 	var last Entry
 	var delay time.Duration
 	for changed := time.Now(); ctx.Err() == nil; delay = min(2*delay+2*time.Millisecond, b.opts.PollInterval) {

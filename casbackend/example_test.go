@@ -3,6 +3,7 @@ package casbackend_test
 import (
 	"context"
 	"crypto/rand"
+	"errors"
 	"fmt"
 	"log"
 	"sync"
@@ -76,4 +77,62 @@ func ExampleLimiter() {
 	_, err := put(context.Background(), "key", "stale", casbackend.Record{})
 	fmt.Println(err)
 	// Output: casbackend: version conflict
+}
+
+func ExampleLimiter_Repeat() {
+	limiter := casbackend.NewLimiter(2*time.Second, nil)
+	defer limiter.Close()
+
+	replies := []error{fmt.Errorf("HTTP 503: %w", casbackend.ErrTransient), nil}
+	err := limiter.Repeat(context.Background(), func(context.Context) error {
+		reply := replies[0] // a Store's Get would call Send here
+		replies = replies[1:]
+		fmt.Println(reply)
+		return reply
+	})
+	fmt.Println("result:", err)
+	// Output:
+	// HTTP 503: casbackend: transient error
+	// <nil>
+	// result: <nil>
+}
+
+func ExampleLimiter_SetProbe() {
+	store := &mapStore{entries: map[string]casbackend.Entry{}}
+	limiter := casbackend.NewLimiter(2*time.Second, nil)
+	defer limiter.Close()
+	limiter.SetProbe(func(ctx context.Context) error {
+		// An HTTP store would call CloseIdleConnections here.
+		_, err := store.Get(ctx, "probe")
+		return err
+	})
+
+	silent := true
+	err := limiter.Repeat(context.Background(), func(ctx context.Context) error {
+		_, err := casbackend.Send(ctx, limiter, false, func(ctx context.Context) (casbackend.Entry, error) {
+			if silent { // the first connection never replies
+				silent = false
+				<-ctx.Done()
+				return casbackend.Entry{}, ctx.Err()
+			}
+			return store.Get(ctx, "key")
+		})
+		return err
+	})
+	fmt.Println(err)
+	// Output: <nil>
+}
+
+func ExampleBackend_Forget() {
+	ctx := context.Background()
+	backend, err := casbackend.New(ctx, &mapStore{entries: map[string]casbackend.Entry{}}, casbackend.Options{})
+	if err != nil {
+		log.Fatal(err)
+	}
+	defer backend.Close()
+
+	if err := backend.Forget(ctx, "upload/42"); errors.Is(err, errors.ErrUnsupported) {
+		fmt.Println("this store is not a Pruner")
+	}
+	// Output: this store is not a Pruner
 }

@@ -118,15 +118,23 @@ func (b *Backend) overwrite(ctx context.Context, lease locker.Lease, write func(
 	if !ok {
 		return errForeign
 	}
-	if time.Now().Before(last.expires) {
-		// Give up on a dead connection while there is still time to try another.
-		timeout := min(max(lease.TTL/3, slowReply), attemptTimeout)
-		err := within(ctx, timeout, func(ctx context.Context) error { return write(ctx, last.version) })
-		if !errors.Is(err, ErrConflict) {
-			return err
+	versionIsKnown := time.Now().Before(last.expires)
+	return b.repeats.do(backend.ForHolder(ctx), func(ctx context.Context) error {
+		if versionIsKnown {
+			versionIsKnown = false
+			// Give up on a dead connection while there is still time to try another.
+			timeout := min(max(lease.TTL/3, slowReply), attemptTimeout)
+			err := within(ctx, timeout, func(ctx context.Context) error { return write(ctx, last.version) })
+			if !errors.Is(err, ErrConflict) {
+				return err
+			}
 		}
-	}
-	return b.update(backend.ForHolder(ctx), lease.Key, func(ctx context.Context, e Entry) error {
+		return b.readAndOverwrite(ctx, lease, last, write)
+	})
+}
+
+func (b *Backend) readAndOverwrite(ctx context.Context, lease locker.Lease, last lastWrite, write func(context.Context, Version) error) error {
+	return b.contend(ctx, lease.Key, func(ctx context.Context, e Entry) error {
 		switch {
 		case e.Version != "" && e.Version == last.version && (e.ID != lease.ID || e.Token != lease.Token):
 			// The lease must end, whatever the cause.

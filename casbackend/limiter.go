@@ -18,6 +18,8 @@ type Limiter struct {
 	grace           time.Duration
 	closeIdle       func()
 	gate            *backend.Gate
+	repeats         repeater
+	stalls          stalls
 }
 
 const updateSlots, otherSlots = 16, 8
@@ -67,9 +69,11 @@ func NewLimiter(grace time.Duration, closeIdle func()) *Limiter {
 	if closeIdle == nil {
 		closeIdle = func() {}
 	}
+	gate := backend.NewGate()
 	return &Limiter{
 		updates: make(slots, updateSlots), admitted: make(slots, updateSlots), others: make(slots, otherSlots),
-		grace: grace, closeIdle: closeIdle, gate: backend.NewGate(),
+		grace: grace, closeIdle: closeIdle, gate: gate,
+		stalls: stalls{gate: gate, flights: make(map[*flight]struct{})},
 	}
 }
 
@@ -100,14 +104,23 @@ func Send[T any](ctx context.Context, l *Limiter, update bool, request func(cont
 		return none, backend.Refused(err)
 	}
 	detached, cancel := context.WithTimeout(detached, attemptTimeout)
-	sent, done := time.Now(), make(chan struct{})
+	f, done := l.stalls.begin(), make(chan struct{})
+	if isReplaceable(ctx) {
+		context.AfterFunc(f.overtaken, cancel)
+	}
 	var result T
 	go func() {
 		defer leave()
 		defer cancel()
-		if result, err = request(detached); err != nil && errors.Is(detached.Err(), context.DeadlineExceeded) {
+		result, err = request(detached)
+		l.stalls.end(f, detached.Err() != nil)
+		switch {
+		case err == nil:
+		case errors.Is(detached.Err(), context.DeadlineExceeded):
 			l.closeIdle()
 			err = errTimeout
+		case f.canceled(detached):
+			err = errOvertaken
 		}
 		giveBack(path)
 		close(done)
@@ -117,8 +130,9 @@ func Send[T any](ctx context.Context, l *Limiter, update bool, request func(cont
 		return result, err
 	case <-ctx.Done():
 		time.AfterFunc(l.grace, cancel)
+		context.AfterFunc(f.overtaken, cancel)
 		// The timeout of a renewal can be as short as slowReply.
-		if errors.Is(ctx.Err(), context.DeadlineExceeded) && time.Since(sent) > slowReply*3/4 {
+		if errors.Is(ctx.Err(), context.DeadlineExceeded) && time.Since(f.sent) > slowReply*3/4 {
 			l.closeIdle()
 		}
 		return none, ctx.Err()

@@ -22,8 +22,8 @@ type Store interface {
 	// and returns the new version. If old is empty, the key must have no record.
 	//
 	// Put MUST NOT return ErrConflict unless it wrote nothing. After any other error the outcome is
-	// unknown, unless the error matches locker.ErrRefused. The record stays until it is replaced or
-	// passed to [Deleter.Delete] or [Pruner.Prune]: the store MUST NOT expire it.
+	// unknown, unless the error matches locker.ErrRefused. See also [ErrTransient]. The record stays
+	// until it is replaced or passed to [Deleter.Delete] or [Pruner.Prune]: the store MUST NOT expire it.
 	Put(ctx context.Context, key string, old Version, rec Record) (Version, error)
 }
 

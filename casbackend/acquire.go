@@ -28,7 +28,7 @@ func (b *Backend) Acquire(ctx context.Context, req locker.Request) (lease locker
 		if isReserved(req.Key) {
 			return backend.Refused(errReserved)
 		}
-		a := acquisition{Backend: b, req: req}
+		a := acquisition{Backend: b, req: req, began: time.Now()}
 		var err error
 		lease, err = a.run(ctx)
 		if _, held := err.(*locker.HeldError); err != nil && !held && !a.wrote { //nolint:errorlint // a plain result stays plain
@@ -42,10 +42,16 @@ func (b *Backend) Acquire(ctx context.Context, req locker.Request) (lease locker
 // acquisition is the state of one Acquire.
 type acquisition struct {
 	*Backend
-	req     locker.Request
-	seen    Entry // by the latest read
-	yielded bool
-	wrote   bool // a write has taken effect, or still may
+	req   locker.Request
+	began time.Time
+	wrote bool // a write has taken effect, or still may
+
+	seen     Entry         // by the latest look
+	lookTook time.Duration // how long that took
+
+	follows   *lastRelease // this Backend's release that preceded the latest look, or nil
+	endedTurn time.Time    // the start of the turn that this call has ended, if any
+	demand    *demand      // nil until the key is refused
 }
 
 func (a *acquisition) run(ctx context.Context) (locker.Lease, error) {
@@ -54,17 +60,17 @@ func (a *acquisition) run(ctx context.Context) (locker.Lease, error) {
 	defer w.end()
 	var held error // the result of the previous poll
 	for delay := poll / 8; ; delay = min(3*delay, poll) {
+		a.giveWay(ctx)
 		start := time.Now()
 		lease, err := a.try(ctx)
+		a.lookTook = time.Since(start)
 		switch {
 		case err == nil:
 			return lease, nil
-		case errors.Is(err, errYield):
-			a.yielded = true
-			w.pause(ctx, poll, a.seen, nil)
 		case errors.Is(err, locker.ErrHeld) && !a.req.NoWait:
 			held = err
-			w.pause(ctx, jitter(delay), a.seen, w.released)
+			nextNotice := a.noteRefusal(a.seen.Token)
+			w.pause(ctx, jitter(delay), a.seen, a.lookBy(ctx, nextNotice))
 		case held == nil || ctx.Err() == nil:
 			return locker.Lease{}, err
 		case time.Since(start) > slowReply:
@@ -75,34 +81,81 @@ func (a *acquisition) run(ctx context.Context) (locker.Lease, error) {
 	}
 }
 
+// timerSlack allows for a timer that fires late on a busy machine.
+const timerSlack = 25 * time.Millisecond
+
+// timeToSpare returns the time until the call must look at the key for the last time, so that a grant
+// still arrives before ctx's deadline.
+func (a *acquisition) timeToSpare(ctx context.Context) time.Duration {
+	deadline, ok := ctx.Deadline()
+	if !ok {
+		return forever
+	}
+	look := a.lookTook
+	if look == 0 && a.follows != nil {
+		look = a.follows.grantTook
+	}
+	grant := 3 * look // a read, and a write that may be twice as slow
+	slack := min(timerSlack, deadline.Sub(a.began)/4)
+	return time.Until(deadline) - grant - slack
+}
+
+// lookBy returns how long the waiter may pause even if it has no news: until its last look, or until
+// its next notice is due.
+func (a *acquisition) lookBy(ctx context.Context, nextNotice time.Time) time.Duration {
+	limit := a.timeToSpare(ctx)
+	if limit <= 0 { // that was the last look
+		limit = forever
+	}
+	if !nextNotice.IsZero() {
+		limit = min(limit, time.Until(nextNotice))
+	}
+	return limit
+}
+
 // try takes the key if it is free.
 func (a *acquisition) try(ctx context.Context) (locker.Lease, error) {
-	req, canYield := a.req, a.hasTimeToYield(ctx, a.req)
+	req, start := a.req, time.Now()
 	lease := locker.Lease{Key: req.Key, ID: req.ID, Holder: req.Holder, TTL: req.TTL}
-	err := a.update(ctx, req.Key, func(ctx context.Context, e Entry) error {
-		a.seen = e
-		mustYield := !a.yielded && a.turnIsOver(e)
-		_, yielding := a.yielding.Load(e.ID)
-		switch {
-		case a.finished.Has(req.ID): // checked after the read: see withdraw
-			return errFinished
-		case e.heldBy(req.ID): // a repeated request keeps its token
-			lease.Token, a.wrote = e.Token, true
-		case e.held(), yielding:
-			return &locker.HeldError{Key: req.Key, Holder: e.Holder, Remaining: e.remaining()}
-		case e.Version == "" && a.prunes:
-			return a.create(ctx, e)
-		case mustYield && canYield:
-			return errYield
-		default:
-			lease.Token = e.nextToken()
-		}
-		lease.State = lastWrite{owesYield: mustYield}
-		err := a.grant(ctx, &lease, e.Version)
-		a.wrote = a.wrote || !errors.Is(err, ErrConflict) && !errors.Is(err, locker.ErrRefused)
-		return err
-	})
+	err := a.update(ctx, req.Key, func(ctx context.Context, e Entry) error { return a.decide(ctx, &lease, e) })
+	if err == nil {
+		a.noteGrant(&lease, time.Since(start))
+	}
 	return lease, err
+}
+
+// decide grants the lease if e, which was just read, allows it.
+func (a *acquisition) decide(ctx context.Context, lease *locker.Lease, e Entry) error {
+	a.seen = e
+	switch {
+	case a.finished.Has(lease.ID): // checked after the read: see withdraw
+		return errFinished
+	case e.heldBy(lease.ID): // a repeated request keeps its token
+		lease.Token, a.wrote = e.Token, true
+	case e.held():
+		return &locker.HeldError{Key: lease.Key, Holder: e.Holder, Remaining: e.remaining()}
+	case e.Version == "" && a.prunes:
+		return a.create(ctx, e)
+	default:
+		lease.Token = e.nextToken()
+	}
+	err := a.grant(ctx, lease, e.Version)
+	a.wrote = a.wrote || !errors.Is(err, ErrConflict) && !errors.Is(err, locker.ErrRefused)
+	if errors.Is(err, ErrConflict) && !a.req.NoWait {
+		a.noteRefusal(e.Token) // a distant process can lose every race without ever seeing a holder
+	}
+	return err
+}
+
+// noteGrant records what a grant means for the turns of this Backend and of others.
+func (a *acquisition) noteGrant(lease *locker.Lease, took time.Duration) {
+	state := lease.State.(lastWrite)
+	state.turn = a.turnOf(*lease, a.seen.Token)
+	state.grantTook = took
+	lease.State = state
+	if d, ok := a.demands.get(lease.Key); ok {
+		d.satisfy()
+	}
 }
 
 // create writes a free record for a key that has none, and returns ErrConflict to have it read. The

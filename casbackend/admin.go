@@ -8,12 +8,17 @@ import (
 	"time"
 
 	"github.com/locker/locker"
+	"github.com/locker/locker/internal/backend"
 	"github.com/locker/locker/internal/polling"
 )
 
 // Inspect implements [locker.Inspector]. The number of waiters is unknown.
 func (b *Backend) Inspect(ctx context.Context, key string) (h locker.Holding, err error) {
 	err = b.call(ctx, "inspect", key, func(ctx context.Context) error {
+		if !isLockKey(key) {
+			h = holding(key, Entry{})
+			return nil
+		}
 		isPoll := polling.IsMarked(ctx)
 		if isPoll {
 			if streamed, ok := b.followed(key); ok {
@@ -31,6 +36,12 @@ func (b *Backend) Inspect(ctx context.Context, key string) (h locker.Holding, er
 	})
 	return h, err
 }
+
+// InspectsFor reports whether i is b, and not a type that embeds it and may change its keys.
+func (b *Backend) InspectsFor(i locker.Inspector) bool { return i == locker.Inspector(b) }
+
+// isLockKey reports whether Acquire accepts the key. A Store may keep other things under other keys.
+func isLockKey(key string) bool { return backend.CheckKey(key) == nil && !isReserved(key) }
 
 func holding(key string, e Entry) locker.Holding {
 	h := locker.Holding{Key: key, Waiters: -1}
@@ -81,6 +92,9 @@ func (b *Backend) listPage(ctx context.Context, cursor string, previous []Entry)
 // Break implements [locker.Breaker]. The holder notices at its next renewal.
 func (b *Backend) Break(ctx context.Context, held locker.Holding) error {
 	return b.call(ctx, "break", held.Key, func(ctx context.Context) error {
+		if err := backend.CheckBreak(held); err != nil {
+			return err
+		}
 		mayHaveFreed := false // by a write whose reply was lost
 		return b.update(ctx, held.Key, func(ctx context.Context, e Entry) error {
 			ended := !e.held() || e.Token != held.Token || isReserved(held.Key)

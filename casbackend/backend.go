@@ -6,7 +6,6 @@ import (
 	"errors"
 	"io"
 	"log/slog"
-	"sync"
 	"time"
 
 	"github.com/locker/locker"
@@ -44,7 +43,8 @@ type Backend struct {
 
 	finished  backend.Finished // requests that must not be granted again
 	released  backend.Finished // leases that this Backend has released, or may have
-	yielding  sync.Map         // IDs of the leases in releaseAndYield
+	releases  recent[*lastRelease]
+	demands   recent[*demand]
 	waiters   waiters
 	followers followers
 	repeats   repeater // of writes

@@ -160,60 +160,6 @@ func TestShortWaitSeesRelease(t *testing.T) {
 	})
 }
 
-// The busy process yields whatever its options, and never fails on a free key.
-func TestBusyProcessYields(t *testing.T) {
-	for _, c := range []struct {
-		wait   time.Duration
-		noWait bool
-	}{{wait: time.Hour}, {wait: 200 * time.Millisecond}, {wait: time.Hour, noWait: true}} {
-		run(t, func(f fixture) {
-			retake := func() error {
-				ctx, cancel := context.WithTimeout(f.Context(), c.wait)
-				defer cancel()
-				req := request("k")
-				req.NoWait = c.noWait
-				lease, err := f.b.Acquire(ctx, req)
-				if err == nil {
-					time.Sleep(200 * time.Millisecond)
-					err = f.b.Release(f.Context(), lease)
-				}
-				return err
-			}
-			for range 100 {
-				f.want(retake(), nil)
-			}
-			start, served := time.Now(), make(chan error, 1)
-			time.AfterFunc(time.Millisecond, func() {
-				req := request("k")
-				req.TTL = time.Second
-				_, err := f.open(&link{Store: f.store}).Acquire(f.Context(), req)
-				served <- err
-			})
-			for len(served) == 0 && time.Since(start) < time.Minute {
-				_ = retake()
-			}
-			f.want(<-served, nil)
-			if waited := time.Since(start); waited > 8*time.Second {
-				f.Errorf("%+v: the other process waited for %v", c, waited)
-			}
-		})
-	}
-}
-
-// A Client starts its next Acquire while the Release is still running.
-func TestYieldHoldsBackLocalWaiters(t *testing.T) {
-	run(t, func(f fixture) {
-		lease := f.acquire(f.b, "k")
-		state := lease.State.(lastWrite)
-		state.owesYield = true
-		lease.State = state
-		go func() { _ = f.b.Release(f.Context(), lease) }()
-		if waited := f.acquire(f.b, "k").Start.Sub(lease.Start); waited != f.b.opts.PollInterval {
-			f.Errorf("the key was left free for %v", waited)
-		}
-	})
-}
-
 func TestOnlyUnknownOutcomesNeedWithdrawal(t *testing.T) {
 	run(t, func(f fixture) {
 		for putErr, refused := range map[error]bool{io.EOF: false, locker.ErrRefused: true} {

@@ -7,8 +7,9 @@
 // must implement [CoarseClock]. A [Limiter] bounds the requests of a store whose client does not.
 //
 // An uncontended Acquire takes two requests. Extend and Release take one each. Waiters are not
-// queued. To give other processes a chance, a Backend that keeps reacquiring a key leaves it free for
-// one poll interval in sixteen. If Acquire has no time for that pause, the next Release makes it.
+// queued. A waiter that keeps being overtaken says so in a record of its own. A Backend that keeps
+// reacquiring a key reads that record once in sixteen poll intervals, and if another process waits,
+// leaves the key free for one. If Acquire has no time for that pause, the next Release makes it.
 //
 // Only the store's clock decides when a lease expires. Setting it forward shortens leases.
 //

@@ -48,6 +48,9 @@ func (b *Backend) ExtendBatch(ctx context.Context, leases []locker.Lease) []lock
 					lease.State = lastWrite{} // the record has probably changed, so read it first
 				}
 				result.Err = b.call(context.WithValue(ctx, renewalKey{}, true), "extend", lease.Key, func(ctx context.Context) error {
+					if err := backend.CheckKey(lease.Key); err != nil {
+						return err
+					}
 					return b.overwrite(ctx, lease, func(ctx context.Context, old Version) error {
 						return b.grant(ctx, &result.Lease, old)
 					})
@@ -72,7 +75,7 @@ func (b *Backend) renew(ctx context.Context, leases []locker.Lease) ([]Version, 
 	entries := make([]Entry, len(leases))
 	for i, lease := range leases {
 		last, ok := lease.State.(lastWrite)
-		if !ok {
+		if !ok || backend.CheckKey(lease.Key) != nil {
 			return nil, nil
 		}
 		entries[i] = Entry{Key: lease.Key, Record: recordOf(lease), Version: last.version}
@@ -97,7 +100,8 @@ func (b *Backend) renew(ctx context.Context, leases []locker.Lease) ([]Version, 
 type lastWrite struct {
 	version   Version
 	expires   time.Time // by the local clock, and no later than at the store
-	owesYield bool      // see pollsPerTurn
+	turn      turn
+	grantTook time.Duration
 }
 
 func recordOf(lease locker.Lease) Record {

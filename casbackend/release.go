@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/locker/locker"
+	"github.com/locker/locker/internal/backend"
 )
 
 // Release implements [locker.Locker].
@@ -15,10 +16,10 @@ func (b *Backend) Release(ctx context.Context, lease locker.Lease) error {
 		if lease.Token == 0 && lease.State == nil {
 			return b.withdraw(ctx, lease.Key, lease.ID)
 		}
-		if last, _ := lease.State.(lastWrite); last.owesYield {
-			return b.releaseAndYield(ctx, lease)
+		if err := backend.CheckKey(lease.Key); err != nil {
+			return err
 		}
-		return b.release(ctx, lease)
+		return b.releaseInTurn(ctx, lease)
 	})
 }
 

@@ -41,9 +41,11 @@ func (w *wait) end() {
 }
 
 // pause returns when the key, last read as e, may be free or have a new holder. Without a stream,
-// that is after poll at the latest.
-func (w *wait) pause(ctx context.Context, poll time.Duration, e Entry, released <-chan struct{}) {
+// that is after poll at the latest. It never takes longer than limit.
+func (w *wait) pause(ctx context.Context, poll time.Duration, e Entry, limit time.Duration) {
 	w.keepWatching(ctx, e.Version)
+	ctx, cancel := context.WithTimeout(ctx, limit)
+	defer cancel()
 	timer := time.NewTimer(poll)
 	defer timer.Stop()
 	nextPoll := time.Now().Add(poll)
@@ -78,7 +80,7 @@ func (w *wait) pause(ctx context.Context, poll time.Duration, e Entry, released 
 		case <-timer.C:
 			w.timedOut = true
 			return
-		case <-released:
+		case <-w.released:
 			return
 		case <-ctx.Done():
 			return

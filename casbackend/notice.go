@@ -1,0 +1,147 @@
+package casbackend
+
+import (
+	"context"
+	"crypto/sha256"
+	"errors"
+	"fmt"
+	"strconv"
+	"sync"
+	"time"
+)
+
+// A notice tells a process that keeps retaking a key that another one is waiting; see turn.go. It is a
+// record of its own, so that the lock's record is written only by its holders. It has no TTL, so
+// every release of this package treats it as a free key, leaves it out of List and deletes it in time.
+// Its Holder is the token of the grant that the waiter saw last.
+//
+// Writes can be costly. A waiter therefore posts a notice only after it has been overtaken, and the
+// waiters of all processes share one. A notice is only a hint: losing it delays a waiter, and leaving
+// it behind makes the holder yield once.
+
+func noticeKey(key string) string {
+	return fmt.Sprintf("%s%x-waiter", recordPrefix, sha256.Sum256([]byte(key)))
+}
+
+// notice is what a notice's record says. The zero value stands for no record.
+type notice struct {
+	behind uint64
+	age    time.Duration
+}
+
+func parseNotice(e Entry) notice {
+	behind, err := strconv.ParseUint(e.Holder, 10, 64)
+	if err != nil {
+		return notice{}
+	}
+	return notice{behind: behind, age: e.Now.Sub(e.Written)}
+}
+
+// noticeLifetime is how long a notice counts: as long as the collector is sure to leave it alone.
+func (b *Backend) noticeLifetime() time.Duration {
+	if _, ok := b.store.(Deleter); ok {
+		return retention
+	}
+	return pruneRetention
+}
+
+// hasWaiter reports whether another process has waited for a grant of the key during turn t. If the
+// store is slow or fails, the answer is no.
+func (b *Backend) hasWaiter(ctx context.Context, key string, t turn) bool {
+	limit := slowReply
+	if deadline, ok := ctx.Deadline(); ok {
+		limit = min(limit, time.Until(deadline)/3) // the caller has more to do
+	}
+	ctx, cancel := context.WithTimeout(ctx, limit)
+	defer cancel()
+	e, err := b.get(ctx, noticeKey(key))
+	n := parseNotice(e)
+	return err == nil && n.behind >= t.firstToken && n.age < b.noticeLifetime()
+}
+
+// postNotice says that this process waits behind the grant with the token, unless another waiter has
+// just done so.
+func (b *Backend) postNotice(ctx context.Context, key string, behind uint64) {
+	err := b.attempt(ctx, noticeKey(key), func(ctx context.Context, e Entry) error {
+		n := parseNotice(e)
+		justPosted := n.behind > 0 && n.age < min(b.turnLength(), b.noticeLifetime())/4
+		stillTrue := n.behind >= behind && n.age < b.noticeLifetime()/4
+		if justPosted || stillTrue {
+			return nil
+		}
+		_, err := b.put(ctx, noticeKey(key), e.Version, Record{Holder: strconv.FormatUint(behind, 10), Token: e.nextToken()})
+		return err
+	})
+	if err != nil && !errors.Is(err, ErrConflict) && ctx.Err() == nil {
+		b.opts.Logger.DebugContext(ctx, "cannot tell the lock's holder that this process is waiting",
+			"backend", b.opts.Name, "key", key, "error", err)
+	}
+}
+
+// pollsBeforeNotice lets a waiter try its luck first, so that ordinary contention writes nothing.
+const pollsBeforeNotice = 4
+
+// demand follows the waits of this Backend for one key, since it last had that key. It spans calls,
+// so that a process that repeats short waits gets its turn too.
+type demand struct {
+	mu sync.Mutex
+	demandState
+}
+
+type demandState struct {
+	since      time.Time
+	firstToken uint64    // of the first grant that it saw, or 0
+	posted     time.Time // when it last posted a notice
+	postedFor  uint64    // the token in that notice
+}
+
+// satisfy starts over, because this Backend has been granted the key.
+func (d *demand) satisfy() {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	d.demandState = demandState{}
+}
+
+// noteRefusal records that the key has gone to the grant with the token, and posts a notice in the
+// background if one is due. It returns when the next one will be due, or zero if the waiter has not
+// been overtaken.
+func (a *acquisition) noteRefusal(token uint64) (next time.Time) {
+	if a.demand == nil {
+		a.demand = a.demandFor(a.req.Key)
+	}
+	a.demands.put(a.req.Key, a.demand)
+	d, now := a.demand, time.Now()
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	if d.firstToken == 0 {
+		d.since, d.firstToken = now, token
+	}
+	if token == d.firstToken {
+		return time.Time{}
+	}
+	if due := a.noticeDue(d.demandState, token); now.Before(due) {
+		return due
+	}
+	d.posted, d.postedFor = now, token
+	a.gate.Go(func(ctx context.Context) { a.postNotice(ctx, a.req.Key, token) })
+	return a.noticeDue(d.demandState, token)
+}
+
+func (b *Backend) demandFor(key string) *demand {
+	if d, ok := b.demands.get(key); ok {
+		return d
+	}
+	return new(demand)
+}
+
+// noticeDue returns when an overtaken waiter posts its next notice, if the grant with the token lasts.
+func (b *Backend) noticeDue(d demandState, token uint64) time.Time {
+	refresh := b.noticeLifetime() / 2
+	switch {
+	case d.posted.IsZero():
+		return d.since.Add(pollsBeforeNotice * b.opts.PollInterval)
+	case token != d.postedFor: // a new turn may have begun, in which the last notice does not count
+		return d.posted.Add(min(b.turnLength()/2, refresh))
+	}
+	return d.posted.Add(refresh)
+}

@@ -67,6 +67,8 @@ func New(ctx context.Context, store Store, opts Options) (*Backend, error) {
 	}
 	b := &Backend{store: store, opts: opts, gate: backend.NewGate(), wrote: make(chan struct{}, 1)}
 	b.followers.byKey = make(map[string]*follower)
+	b.releases.lifetime = max(b.turnLength(), slowReply)
+	b.demands.lifetime = b.turnLength()
 	if b.records, _ = store.(locker.RecordStore); b.records == nil {
 		b.records = chunks{b}
 	}

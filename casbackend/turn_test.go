@@ -43,8 +43,8 @@ var retakers = []retaker{
 	{1, 200 * time.Millisecond, time.Hour},
 	{1, 200 * time.Millisecond, 200 * time.Millisecond},
 	{1, 200 * time.Millisecond, 0},
-	{3, 20 * time.Millisecond, time.Hour},
-	{3, 20 * time.Millisecond, 250 * time.Millisecond},
+	{3, 50 * time.Millisecond, time.Hour},
+	{3, 50 * time.Millisecond, 250 * time.Millisecond},
 }
 
 // start runs the process until stop is called. It reports each call's duration, without the hold.
@@ -93,7 +93,7 @@ func TestLoneProcessNeverPauses(t *testing.T) {
 					f.Errorf("%+v: a call took %v and returned %v", r, took, err)
 				}
 			})
-			time.Sleep(20 * time.Second)
+			time.Sleep(11 * time.Second)
 			stop()
 			if records := f.store.all(); len(records) != 1 {
 				f.Errorf("%+v: the process wrote %v", r, records)
@@ -109,7 +109,7 @@ func TestRetakerYieldsToWaiter(t *testing.T) {
 			t.Run(fmt.Sprint(r, wait), func(t *testing.T) {
 				run(t, func(f fixture) {
 					defer r.start(f, func(time.Duration, error) {})()
-					time.Sleep(7 * time.Second)
+					time.Sleep(4 * time.Second)
 					// The delay makes it lose every race for the key.
 					store := &distant{Store: f.store, delay: time.Millisecond}
 					waiter, start := f.open(store), time.Now()
@@ -144,9 +144,9 @@ func TestWaiterThatLeftCausesNoRefusalAndIsForgotten(t *testing.T) {
 			time.Sleep(time.Millisecond)
 			_, err := f.acquireWithin(f.open(&distant{Store: f.store, delay: time.Millisecond}), 2*time.Second)
 			f.want(err, locker.ErrHeld)
-			time.Sleep(10 * time.Second)
+			time.Sleep(6 * time.Second)
 			paused := slow.Swap(0)
-			time.Sleep(20 * time.Second)
+			time.Sleep(6 * time.Second)
 			stop()
 			if paused == 0 || slow.Load() > 0 {
 				f.Errorf("%+v: %d slow calls after the waiter left, and %d later", r, paused, slow.Load())
@@ -155,7 +155,7 @@ func TestWaiterThatLeftCausesNoRefusalAndIsForgotten(t *testing.T) {
 	}
 }
 
-// The collector deletes a notice that is not refreshed, and a stream gives no reason to look.
+// A notice must be refreshed, although a stream gives the waiter no reason to look.
 func TestNoticeOutlastsLongHold(t *testing.T) {
 	run(t, func(f fixture) {
 		holder := f.open(&distant{Store: f.store})
@@ -168,7 +168,7 @@ func TestNoticeOutlastsLongHold(t *testing.T) {
 			served <- err
 		}()
 		for _, hold := range []time.Duration{time.Second, time.Hour} {
-			for start := time.Now(); time.Since(start) < hold; time.Sleep(time.Second) {
+			for start := time.Now(); time.Since(start) < hold; time.Sleep(hold / 20) {
 				var err error
 				lease, err = holder.Extend(f.Context(), lease)
 				f.want(err, nil)

@@ -6,6 +6,7 @@ import (
 	"database/sql"
 	"errors"
 	"math/bits"
+	"slices"
 	"time"
 
 	"github.com/locker/locker/casbackend"
@@ -71,12 +72,14 @@ var errUnconfirmed = backend.Unavailable(errors.New("the connection broke during
 // tokens returns the token of each key's holder, or 0 if it has none. As in casbackend, a lease is
 // held while its age is less than its TTL.
 func (s *store) tokens(ctx context.Context, keys []string) ([]uint64, error) {
-	if len(keys) == 0 {
-		return nil, nil
+	tokens := make([]uint64, len(keys))
+	valid := slices.DeleteFunc(slices.Clone(keys), func(key string) bool { return backend.CheckKey(key) != nil })
+	if len(valid) == 0 {
+		return tokens, nil
 	}
-	args := make([]any, padded(len(keys)))
+	args := make([]any, padded(len(valid)))
 	for i := range args {
-		args[i] = []byte(keys[i%len(keys)])
+		args[i] = []byte(valid[i%len(valid)])
 	}
 	entries, err := s.query(ctx, reading, s.sql.read(len(args)), args...)
 	if err != nil {
@@ -88,7 +91,6 @@ func (s *store) tokens(ctx context.Context, keys []string) ([]uint64, error) {
 			held[e.Key] = e.Token
 		}
 	}
-	tokens := make([]uint64, len(keys))
 	for i, key := range keys {
 		tokens[i] = held[key]
 	}

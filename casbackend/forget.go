@@ -25,25 +25,35 @@ func (b *Backend) Forget(ctx context.Context, key string) error {
 		if backend.CheckKey(key) != nil || isReserved(key) {
 			return nil // no lock has such a key
 		}
-		for {
-			early, err := b.pruneIfFree(ctx, pruner, key)
-			if err != nil || early <= 0 {
-				return err
-			}
-			sleep(ctx, early)
+		if err := b.pruneWhenSafe(ctx, pruner, key); err != nil {
+			return err
 		}
+		return b.pruneWhenSafe(ctx, pruner, noticeKey(key))
 	})
+}
+
+func (b *Backend) pruneWhenSafe(ctx context.Context, pruner Pruner, key string) error {
+	for {
+		early, err := b.pruneIfFree(ctx, pruner, key)
+		if err != nil || early <= 0 {
+			return err
+		}
+		sleep(ctx, early)
+	}
 }
 
 // pruneIfFree deletes a free record. The clock supplies the key's next token, so if it has not passed
 // the last one yet, pruneIfFree only returns how long that will take.
 func (b *Backend) pruneIfFree(ctx context.Context, pruner Pruner, key string) (early time.Duration, err error) {
 	err = b.update(ctx, key, func(ctx context.Context, e Entry) error {
-		early = time.UnixMicro(int64(e.Token) + 1).Add(b.allowance).Sub(e.Now)
 		switch {
+		case e.Version == "":
+			return nil
 		case e.held():
 			return locker.ErrHeld
-		case e.Version == "", early > 0:
+		}
+		early = time.UnixMicro(int64(e.Token) + 1).Add(b.allowance).Sub(e.Now)
+		if early > 0 {
 			return nil
 		}
 		return pruner.Prune(ctx, key, e.Version)

@@ -12,6 +12,7 @@ func TestForget(t *testing.T) {
 		lease := f.acquire(f.b, "k")
 		f.want(f.rival.Forget(f.Context(), "k"), locker.ErrHeld)
 		f.want(f.b.Release(f.Context(), lease), nil)
+		f.rival.postNotice(f.Context(), "k", lease.Token)
 		for _, key := range []string{"k", "unused", ""} {
 			f.want(f.rival.Forget(f.Context(), key), nil)
 		}

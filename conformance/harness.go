@@ -57,6 +57,9 @@ type Harness struct {
 	// StrictLoad turns the warnings of the checks named load-* into failures. They verify that the
 	// backend adds no load during a stall, recovers from silent connections and starves no client.
 	StrictLoad bool
+	// Frugal makes the checks that use up to hundreds of keys use only a few, for a server that is shared
+	// or bills each request. They then find fewer faults in how a backend names keys and bears load.
+	Frugal bool
 }
 
 // Server controls a server. Each function returns when the action is complete. Leave unsupported
@@ -120,6 +123,7 @@ func (h Harness) internal() checks.Harness {
 		Soak:       h.Soak,
 		Records:    h.Records,
 		StrictLoad: h.StrictLoad,
+		Frugal:     h.Frugal,
 	}
 }
 

@@ -112,11 +112,11 @@ func inspects(t *trial) {
 }
 
 func lists(t *trial) {
-	const many = 60
+	many := t.many(60)
 	l, _ := t.open()
 	observer, _ := t.open()
 	lister := can[locker.Lister](t, observer, "Lister")
-	var leases [many]locker.Lease
+	leases := make([]locker.Lease, many)
 	label := func(i int) string { return fmt.Sprint("holder ", i) }
 	t.parallel(many, func(i int) {
 		leases[i] = t.acquire(l, t.key(fmt.Sprint(i)), ttl(long), labelled(label(i)))

@@ -94,7 +94,7 @@ func extendBatch(t *trial) {
 	successor := t.acquire(other, superseded.Key, ttl(long))
 	replaced := t.acquire(l, t.key("0"))
 	t.release(l, replaced) // the first held lease takes the same key
-	held := make([]locker.Lease, 60)
+	held := make([]locker.Lease, t.many(60))
 	t.parallel(len(held), func(i int) { held[i] = t.acquire(l, t.key(strconv.Itoa(i)), ttl(long)) })
 	t.pass(time.Until(expired.Start.Add(t.freed() - t.TTL/4)))
 	short := []locker.Lease{t.acquire(l, t.key("short")), t.acquire(l, t.key("short too"))}

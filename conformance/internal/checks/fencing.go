@@ -320,7 +320,7 @@ func (t *trial) listed(observer locker.Locker, lease locker.Lease) {
 func noLeftovers(t *trial) {
 	l, _ := t.open()
 	other, _ := t.open()
-	t.upTo(2000, 2*t.TTL, func(i int) {
+	t.upTo(t.many(2000), 2*t.TTL, func(i int) {
 		key := t.key(fmt.Sprint(i))
 		lease := t.acquire(l, key)
 		if i%20 == 0 { // add a waiter that times out and withdraws

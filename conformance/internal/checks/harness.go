@@ -31,6 +31,7 @@ type Harness struct {
 	Soak        time.Duration
 	Records     bool
 	StrictLoad  bool
+	Frugal      bool
 }
 
 // Server mirrors conformance.Server.

@@ -44,14 +44,15 @@ func keysAreIndependent(t *trial) {
 	for name, hash := range shortHashes {
 		keys = append(keys, t.colliding(name, hash)...)
 	}
-	for _, suffix := range spellings() {
+	names := spellings()
+	for _, suffix := range names[:t.many(len(names))] {
 		keys = append(keys, t.key(suffix))
 	}
 	slices.Sort(keys)
 	t.allDistinct(l, observer, slices.Compact(keys))
 
 	// Hold many random keys, and try for each the key that differs in the last byte.
-	random := make([]locker.Lease, 400)
+	random := make([]locker.Lease, t.many(400))
 	many := t.upTo(len(random), 2*t.TTL, func(i int) { random[i] = t.acquire(l, t.key(word(16)+"a"), ttl(long)) })
 	t.parallel(many, func(i int) { t.mustBeFree(observer, strings.TrimSuffix(random[i].Key, "a")+"b") })
 	t.parallel(many, func(i int) { t.release(l, random[i]) })

@@ -76,7 +76,7 @@ type stallRun struct {
 }
 
 func loadStall(t *trial) {
-	const locks = 256
+	locks := t.many(256)
 	ttl := (stallTTL + t.TTL - 1).Truncate(t.TTL)
 	client, spy, net := t.spied(locker.WithTTL(ttl))
 	r := &stallRun{trial: t, net: net, locks: make([]*watched, locks)}

@@ -327,7 +327,7 @@ func locksAreNotForgotten(t *trial) {
 	if faultnet.BatchLimit(observer) > 1 {
 		granting = t.TTL
 	}
-	locks := make([]*watched, 200)
+	locks := make([]*watched, t.many(200))
 	n := t.upTo(len(locks), granting, func(i int) { locks[i] = t.hold(client, t.key(strconv.Itoa(i))) })
 	locks = locks[:n]
 	t.Logf("%d locks", n)

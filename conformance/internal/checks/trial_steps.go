@@ -41,6 +41,14 @@ func (t *trial) parallel(n int, f func(i int)) {
 	}
 }
 
+// many returns how many keys a check uses that would like n.
+func (t *trial) many(n int) int {
+	if t.Frugal {
+		return min(n, parallelCalls)
+	}
+	return n
+}
+
 // upTo is like parallel, but starts no call after d, except for the first parallelCalls. It returns
 // the number of calls. Their indexes are consecutive from 0.
 func (t *trial) upTo(n int, d time.Duration, f func(i int)) int {

@@ -320,7 +320,7 @@ func (t *trial) loneWaiter() (stop func() int64) {
 }
 
 func smallPool(t *trial) {
-	const waiters = 50
+	waiters := t.many(50)
 	others, _ := t.client(locker.WithTTL(long)) // its renewals would only load the server
 	l := t.openSmall()
 	client := t.clientOf(l)

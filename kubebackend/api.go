@@ -2,18 +2,16 @@ package kubebackend
 
 import (
 	"bytes"
-	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
-	"fmt"
 	"io"
+	"net"
 	"net/http"
 	"net/url"
-	"strconv"
-	"sync/atomic"
 	"time"
 
+	"github.com/locker/locker"
 	"github.com/locker/locker/casbackend"
 	"github.com/locker/locker/internal/backend"
 )
@@ -22,8 +20,6 @@ const (
 	// gracePeriod is long, because canceling a request would not stop the server's work.
 	gracePeriod  = 10 * time.Second
 	maxReplySize = 64 << 20
-	// maxRetryAfter limits the pause after a 429. The server itself asks for at most 32 s.
-	maxRetryAfter = time.Minute
 )
 
 // api sends requests to the API server.
@@ -31,38 +27,15 @@ type api struct {
 	client  *http.Client
 	server  string // URL without a trailing slash
 	limiter *casbackend.Limiter
-
-	// Updates and the reads of holders have their own pause, so that a 429 for another request cannot delay renewals.
-	updates, others pause
+	conns   connections
+	pause   pause
 }
 
 func newAPI(client *http.Client, server string) *api {
-	return &api{client: client, server: server, limiter: casbackend.NewLimiter(gracePeriod, nil)}
-}
-
-// A pause holds requests back until the time that Retry-After has set.
-type pause struct{ end atomic.Pointer[time.Time] }
-
-func (p *pause) left() time.Duration {
-	if end := p.end.Load(); end != nil {
-		return time.Until(*end)
+	return &api{
+		client: client, server: server, limiter: casbackend.NewLimiter(gracePeriod, nil),
+		conns: connections{client: client, ping: server + "/livez/ping"},
 	}
-	return 0
-}
-
-// await waits until the pause has ended. It fails at once if that is after ctx's deadline.
-func (p *pause) await(ctx context.Context) error {
-	for left := p.left(); left > 0; left = p.left() {
-		if deadline, ok := ctx.Deadline(); ok && time.Until(deadline) < left {
-			return backend.Unavailable(fmt.Errorf("the API server has too many requests: retry in %v", left.Round(time.Millisecond)))
-		}
-		select {
-		case <-time.NewTimer(left).C:
-		case <-ctx.Done():
-			return ctx.Err()
-		}
-	}
-	return nil
 }
 
 // reply is a complete response.
@@ -71,32 +44,29 @@ type reply struct {
 	date time.Time // the server's clock, truncated to a second; zero if the header is missing
 }
 
-// do sends a request and returns its reply, along with a *statusError if it is not a success.
-// After a 429, which means that the request had no effect, it waits and repeats the request once.
-func (a *api) do(ctx context.Context, method, path string, body []byte) (reply, error) {
-	r, err := a.attempt(ctx, method, path, body)
-	if hasCode(err, http.StatusTooManyRequests) {
-		r, err = a.attempt(ctx, method, path, body)
-	}
-	if hasCode(err, http.StatusForbidden) {
-		// A server that is starting denies everything until it has loaded the roles.
-		if _, notReady := a.attempt(ctx, http.MethodGet, "/readyz", nil); notReady != nil {
-			err = backend.Unavailable(err)
-		}
-	}
+// repeat is do for a request that changes nothing. It repeats it after a transient error.
+func (a *api) repeat(ctx context.Context, method, path string, body []byte) (r reply, err error) {
+	err = a.limiter.Repeat(ctx, func(ctx context.Context) error {
+		r, err = a.do(ctx, method, path, body)
+		return err
+	})
 	return r, err
 }
 
 var errPaused = errors.New("a pause began while the request waited for a slot")
 
-// attempt sends the request once, outside a pause.
-func (a *api) attempt(ctx context.Context, method, path string, body []byte) (reply, error) {
-	for p := a.pause(ctx, method); ; {
-		if err := p.await(ctx); err != nil {
-			return reply{}, backend.Refused(err)
+// do sends a request once, and returns its reply, along with a *statusError if it is not a success.
+func (a *api) do(ctx context.Context, method, path string, body []byte) (reply, error) {
+	pausable := !backend.IsForHolder(ctx)
+	deadline, _ := ctx.Deadline()
+	for {
+		if pausable {
+			if err := a.pause.await(ctx); err != nil {
+				return reply{}, backend.Refused(err)
+			}
 		}
 		r, err := casbackend.Send(ctx, a.limiter, method == http.MethodPut, func(ctx context.Context) (reply, error) {
-			if p.left() > 0 {
+			if pausable && a.pause.left(deadline) > 0 {
 				return reply{}, errPaused
 			}
 			return a.roundTrip(ctx, method, path, body)
@@ -107,11 +77,17 @@ func (a *api) attempt(ctx context.Context, method, path string, body []byte) (re
 	}
 }
 
-func (a *api) pause(ctx context.Context, method string) *pause {
-	if method == http.MethodPut || backend.IsForHolder(ctx) {
-		return &a.updates
+// probe is the limiter's probe. It reads a Lease, which needs the server's etcd.
+func (a *api) probe(ctx context.Context, path string) error {
+	a.conns.leaveSilent(ctx)
+	resp, _, err := a.exchange(ctx, http.MethodGet, path, nil)
+	if err == nil {
+		_, err = readBody(resp)
 	}
-	return &a.others
+	if errors.Is(err, locker.ErrUnavailable) {
+		return err
+	}
+	return nil
 }
 
 func (a *api) roundTrip(ctx context.Context, method, path string, body []byte) (r reply, _ error) {
@@ -120,33 +96,62 @@ func (a *api) roundTrip(ctx context.Context, method, path string, body []byte) (
 		r.date, _ = http.ParseTime(resp.Header.Get("Date"))
 	}
 	if err == nil {
-		defer resp.Body.Close()
-		r.body, err = io.ReadAll(io.LimitReader(resp.Body, maxReplySize))
-		err = backend.Unavailable(err)
+		r.body, err = readBody(resp)
 	}
 	// The application may share the transport, so a caller's own timeout is not reason enough.
 	if err != nil && errors.Is(ctx.Err(), context.DeadlineExceeded) {
-		closeIdle(cmp.Or(a.client.Transport, http.DefaultTransport)) // they are probably dead too
+		a.conns.closeIdle() // they are probably dead too
 	}
 	return r, err
 }
 
-// closeIdle is like http.Client.CloseIdleConnections, but also looks inside client-go's wrappers.
-func closeIdle(transport http.RoundTripper) {
-	switch t := transport.(type) {
-	case interface{ CloseIdleConnections() }:
-		t.CloseIdleConnections()
-	case interface{ WrappedRoundTripper() http.RoundTripper }:
-		closeIdle(t.WrappedRoundTripper())
+func readBody(resp *http.Response) ([]byte, error) {
+	defer resp.Body.Close()
+	body, err := io.ReadAll(io.LimitReader(resp.Body, maxReplySize))
+	if err != nil {
+		return nil, transient{backend.Unavailable(err)}
 	}
+	return body, nil
 }
 
-// send returns a successful response with its body unread. It returns any other response with its
-// body closed, and a *statusError.
+// send is like exchange, but also acts on the server's trouble: it leaves the connection, and obeys
+// Retry-After.
 func (a *api) send(ctx context.Context, method, path string, body []byte) (*http.Response, error) {
+	resp, conn, err := a.exchange(ctx, method, path, body)
+	if resp == nil {
+		return nil, err
+	}
+	if hasCode(err, http.StatusForbidden) && !a.isReady(ctx) {
+		// A server that is starting denies everything until it has loaded the roles.
+		err = transient{backend.Unavailable(err)}
+	}
+	if !errors.Is(err, casbackend.ErrTransient) {
+		a.pause.lift()
+		return resp, err
+	}
+	moved := a.conns.leaveFailed(ctx, conn)
+	if d := retryAfter(resp); d > 0 && !backend.IsForHolder(ctx) {
+		a.pause.begin(d, conn, moved)
+	}
+	return resp, err
+}
+
+func (a *api) isReady(ctx context.Context) bool {
+	resp, _, err := a.exchange(ctx, http.MethodGet, "/readyz", nil)
+	if err == nil {
+		_, err = readBody(resp)
+	}
+	return err == nil
+}
+
+// exchange returns a successful response with its body unread. It returns any other response with its
+// body closed, and a *statusError. The connection is nil if it is unknown.
+func (a *api) exchange(ctx context.Context, method, path string, body []byte) (*http.Response, net.Conn, error) {
+	a.conns.awaitMove(ctx)
+	ctx, used := a.conns.track(ctx)
 	req, err := http.NewRequestWithContext(ctx, method, a.server+path, bytes.NewReader(body))
 	if err != nil {
-		return nil, backend.Refused(err)
+		return nil, nil, backend.Refused(err)
 	}
 	req.Header = http.Header{"Accept": {"application/json"}, "Content-Type": {"application/json"}, "User-Agent": {manager}}
 	resp, err := a.client.Do(req)
@@ -154,18 +159,15 @@ func (a *api) send(ctx context.Context, method, path string, body []byte) (*http
 		if withURL, ok := errors.AsType[*url.Error](err); ok {
 			err = withURL.Err
 		}
-		return nil, classifyTransport(err)
+		return nil, nil, classifyTransport(err)
 	}
 	if resp.StatusCode < http.StatusMultipleChoices {
-		return resp, nil
+		return resp, used(), nil
 	}
 	defer resp.Body.Close()
-	if after := resp.Header.Get("Retry-After"); after != "" || resp.StatusCode == http.StatusTooManyRequests {
-		seconds, _ := strconv.ParseInt(after, 10, 32) // the API server never sends a date
-		a.pause(ctx, method).end.Store(new(time.Now().Add(min(time.Duration(max(seconds, 1))*time.Second, maxRetryAfter))))
-	}
 	status := new(statusError)
-	_ = json.NewDecoder(io.LimitReader(resp.Body, 1<<16)).Decode(status) // a proxy's error is not JSON
+	text, _ := io.ReadAll(io.LimitReader(resp.Body, 1<<16))
+	_ = json.Unmarshal(text, status) // a proxy's error is not JSON
 	status.Code = resp.StatusCode
-	return resp, status
+	return resp, used(), status
 }

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"net/http"
 	"net/http/httptest"
+	"path"
 	"slices"
 	"strconv"
 	"strings"
@@ -83,7 +84,7 @@ func TestRetryAfter(t *testing.T) {
 			if r.Method != http.MethodGet {
 				return false
 			}
-			if reads = append(reads, time.Since(start)); len(reads) > 3 {
+			if reads = append(reads, time.Since(start)); len(reads) > 4 {
 				return false
 			}
 			w.Header().Set("Retry-After", "3")
@@ -91,7 +92,7 @@ func TestRetryAfter(t *testing.T) {
 			return true
 		})
 		if _, err := b.Acquire(t.Context(), request("b", "2")); !errors.Is(err, locker.ErrUnavailable) || !errors.Is(err, locker.ErrRefused) {
-			t.Errorf("Acquire after two 429s = %v, want ErrUnavailable and ErrRefused", err)
+			t.Errorf("Acquire after three 429s = %v, want ErrUnavailable and ErrRefused", err)
 		}
 		if !b.RefusesFor(b) {
 			t.Error("a Client would withdraw the refused request")
@@ -101,13 +102,13 @@ func TestRetryAfter(t *testing.T) {
 		if _, err := b.Inspect(hurried, "a"); !errors.Is(err, locker.ErrUnavailable) {
 			t.Errorf("Inspect with a deadline before Retry-After = %v, want ErrUnavailable", err)
 		}
-		if _, err := b.Extend(t.Context(), lease); err != nil || time.Since(start) != 3*time.Second {
-			t.Errorf("Extend while reads are paused = %v at %v, want success at 3s", err, time.Since(start))
+		if _, err := b.Extend(t.Context(), lease); err != nil || time.Since(start) != 6*time.Second {
+			t.Errorf("Extend while reads are paused = %v at %v, want success at 6s", err, time.Since(start))
 		}
 		if _, err := b.Inspect(t.Context(), "a"); err != nil {
 			t.Errorf("Inspect after one 429 = %v", err)
 		}
-		if want := []time.Duration{0, 3 * time.Second, 6 * time.Second, 9 * time.Second}; !slices.Equal(reads, want) {
+		if want := []time.Duration{0, 3 * time.Second, 6 * time.Second, 9 * time.Second, 12 * time.Second}; !slices.Equal(reads, want) {
 			t.Errorf("reads were sent at %v, want %v", reads, want)
 		}
 	})
@@ -190,10 +191,14 @@ func TestAbandonedReadsKeepTheirSlots(t *testing.T) {
 	faketime.Test(t, func(t *testing.T) {
 		b, p := openInProcess(t)
 		lease := acquire(t, b, request("held", "1"))
-		var stalled atomic.Int32
+		var stalled, probes atomic.Int32
 		p.inject(func(_ http.ResponseWriter, r *http.Request) bool {
 			if r.Method == http.MethodGet {
-				stalled.Add(1)
+				if isProbe := path.Base(r.URL.Path) == kubebackend.LeaseName(""); isProbe {
+					probes.Add(1)
+				} else {
+					stalled.Add(1)
+				}
 				<-r.Context().Done()
 			}
 			return false
@@ -209,8 +214,8 @@ func TestAbandonedReadsKeepTheirSlots(t *testing.T) {
 			})
 		}
 		callers.Wait()
-		if n := stalled.Load(); n != 8 {
-			t.Errorf("the stalled server got %d reads, want 8", n)
+		if n := stalled.Load(); n != 8 || probes.Load() > 5 {
+			t.Errorf("the stalled server got %d reads and %d probes, want 8 and at most 5", n, probes.Load())
 		}
 		if _, err := b.Extend(t.Context(), lease); err != nil {
 			t.Errorf("Extend while reads are stalled = %v", err)

@@ -38,11 +38,12 @@ type Backend struct {
 }
 
 // New returns a Backend on the API server at the given URL, such as "https://10.0.0.1:443".
-// It checks that Leases can be read.
+// It checks that the account may read Leases, or at least those that its Role names.
 //
 // The client supplies the credentials. It should have no Timeout, which would also end watches.
 // With client-go, pass the result of rest.HTTPClientFor. That client bypasses client-go's rate
-// limiter, so the application's own requests cannot delay a renewal.
+// limiter, so the application's own requests cannot delay a renewal. If an API server fails or is
+// silent, the Backend makes the client open a new connection. Requests in flight are not interrupted.
 func New(ctx context.Context, client *http.Client, server string, opts Options) (*Backend, error) {
 	return open(ctx, client, server, opts, func() {})
 }
@@ -79,7 +80,8 @@ func open(ctx context.Context, client *http.Client, server string, opts Options,
 		disconnect: disconnect,
 	}
 	b := &Backend{store: s}
-	_, err := s.Get(ctx, "") // no lock has the empty key
+	s.api.limiter.SetProbe(s.probe)
+	err := s.checkAccess(ctx)
 	if errors.Is(err, context.DeadlineExceeded) {
 		err = backend.Unavailable(err)
 	}
@@ -95,3 +97,6 @@ func open(ctx context.Context, client *http.Client, server string, opts Options,
 
 // RefusesFor implements [locker.Refuser].
 func (b *Backend) RefusesFor(l locker.Locker) bool { return l == b }
+
+// InspectsFor reports whether i is b, and not a type that embeds it. See [locker.BatchInspector].
+func (b *Backend) InspectsFor(i locker.Inspector) bool { return i == b }

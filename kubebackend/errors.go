@@ -10,6 +10,7 @@ import (
 	"strings"
 
 	"github.com/locker/locker"
+	"github.com/locker/locker/casbackend"
 	"github.com/locker/locker/internal/backend"
 )
 
@@ -32,7 +33,7 @@ func (e *statusError) Error() string {
 	switch {
 	case e.Code == http.StatusUnauthorized:
 		text += ": the API server rejected the credentials"
-	case e.Code == http.StatusForbidden && strings.Contains(e.Message, " cannot "): // not a quota or a policy
+	case e.isAboutRole():
 		text += "; " + roleAdvice
 	case e.Code < http.StatusInternalServerError && e.Code != http.StatusTooManyRequests && e.Message == "":
 		text += ": the reply is not from a Kubernetes API server"
@@ -40,11 +41,29 @@ func (e *statusError) Error() string {
 	return text
 }
 
+// isAboutRole tells a missing permission from a quota or a policy.
+func (e *statusError) isAboutRole() bool {
+	return e.Code == http.StatusForbidden && strings.Contains(e.Message, " cannot ")
+}
+
 func (e *statusError) Is(target error) bool {
 	unknownOutcome := e.Code >= http.StatusInternalServerError || e.Code == http.StatusRequestTimeout
-	return target == locker.ErrRefused && !unknownOutcome ||
-		target == locker.ErrUnavailable && (unknownOutcome || e.Code == http.StatusTooManyRequests)
+	outage := unknownOutcome || e.Code == http.StatusTooManyRequests
+	switch target {
+	case locker.ErrRefused:
+		return !unknownOutcome
+	case locker.ErrUnavailable:
+		return outage
+	case casbackend.ErrTransient: // a token can be rejected while it rotates, or while its server cannot check it
+		return outage || e.Code == http.StatusUnauthorized
+	}
+	return false
 }
+
+// transient is the error of a request that may succeed if it is repeated.
+type transient struct{ error }
+
+func (t transient) Unwrap() []error { return []error{t.error, casbackend.ErrTransient} }
 
 func hasCode(err error, code int) bool {
 	status, ok := errors.AsType[*statusError](err)
@@ -64,10 +83,12 @@ func classifyTransport(err error) error {
 	_, unreadable := errors.AsType[*fs.PathError](err)
 	op, isNet := errors.AsType[*net.OpError](err)
 	switch {
-	case untrusted, notTLS, unreadable, errors.Is(err, http.ErrSchemeMismatch):
+	case untrusted, notTLS, errors.Is(err, http.ErrSchemeMismatch):
 		return backend.Refused(err)
+	case unreadable: // the token file may be being replaced
+		return transient{backend.Refused(err)}
 	case isNet && op.Op == "dial":
-		return backend.Refused(backend.Unavailable(err))
+		return transient{backend.Refused(backend.Unavailable(err))}
 	}
-	return backend.Unavailable(err)
+	return transient{backend.Unavailable(err)}
 }

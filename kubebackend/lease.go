@@ -67,6 +67,9 @@ func leaseName(key string) string {
 	return fmt.Sprintf("%s-%x", strings.TrimSuffix(slug[:min(len(slug), 47)], "-"), hash[:16])
 }
 
+// isForeignName reports whether no key has a Lease of that name.
+func isForeignName(name string) bool { return !strings.HasPrefix(name, "locker-") }
+
 // asciiOnly keeps names independent of the Unicode tables of a Go release.
 func asciiOnly(text string) string {
 	return strings.Map(func(r rune) rune { return min(r, unicode.MaxASCII) }, text)

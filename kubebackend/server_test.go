@@ -1,21 +1,26 @@
 package kubebackend_test
 
 import (
+	"bytes"
 	"context"
 	"crypto/tls"
 	"encoding/json"
 	"errors"
 	"fmt"
+	"log/slog"
+	"net"
 	"net/http"
 	"net/http/httptest"
 	"net/http/httputil"
 	"net/url"
 	"os"
+	"os/exec"
 	"regexp"
 	"slices"
 	"strconv"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -42,6 +47,9 @@ func TestOnServer(t *testing.T) {
 	c := cluster{servertest.Kubernetes(t)}
 	documented := c.applyManifests(t)
 	t.Run("permissions", c.testPermissions)
+	t.Run("named Leases", c.testNamedLeases)
+	t.Run("missing namespace", c.testMissingNamespace)
+	t.Run("two servers", c.testTwoServers)
 	t.Run("format", c.testFormat)
 	t.Run("clean-up", c.testCleanUp)
 	t.Run("pages", c.testPages)
@@ -146,6 +154,83 @@ func (c cluster) testPermissions(t *testing.T) {
 	acquire(t, open(t, minimal, locker.Config{}), req)
 	req.ID = "2"
 	acquire(t, open(t, minimal, locker.Config{}), req)
+}
+
+// testNamedLeases uses the documented Role and the documented command for a Lease's name.
+func (c cluster) testNamedLeases(t *testing.T) {
+	page, err := os.ReadFile("../docs/kubernetes.md")
+	servertest.Must(t, err)
+	script := regexp.MustCompile("(?s)```sh\n(key=.*?)```").FindSubmatch(page)[1]
+	name, err := exec.CommandContext(t.Context(), "sh", "-c", string(script)).Output()
+	if want := kubebackend.LeaseName("scheduler") + "\n"; err != nil || string(name) != want {
+		t.Errorf("the documented command prints %q, %v; want %q", name, err, want)
+	}
+
+	const namespace = "/namespaces/documented"
+	c.mustDo(t, http.MethodPost, "/api/v1"+namespace+"/serviceaccounts", "metadata: {name: scheduler}")
+	c.mustDo(t, http.MethodPost, "/apis/rbac.authorization.k8s.io/v1"+namespace+"/rolebindings",
+		"{metadata: {name: scheduler}, roleRef: {kind: Role, name: scheduler}, subjects: [{kind: ServiceAccount, name: scheduler}]}")
+	rawURL, err := c.LoginFor(t.Context(), "documented", "scheduler", kubebackend.LeaseName("scheduler"))
+	servertest.Must(t, err)
+	var log bytes.Buffer
+	b := open(t, rawURL, locker.Config{Logger: slog.New(slog.NewTextHandler(&log, nil))})
+	lease, err := b.Extend(t.Context(), acquire(t, b, request("scheduler", "1")))
+	servertest.Must(t, err)
+	servertest.Release(t, b, lease)
+	if _, err := b.Acquire(t.Context(), request("other", "2")); err == nil || !strings.Contains(err.Error(), kubebackend.LeaseName("other")+" to its resourceNames") {
+		t.Errorf("Acquire of another key = %v, want the name to add", err)
+	}
+	servertest.WantFinding(t, b, "permissions", locker.SeverityOK, kubebackend.LeaseName("scheduler"))
+	servertest.Must(t, b.Close())
+	if log.Len() > 0 {
+		t.Errorf("the backend logged %s", &log)
+	}
+}
+
+func (c cluster) testMissingNamespace(t *testing.T) {
+	const rbac = "/apis/rbac.authorization.k8s.io/v1"
+	rawURL := strings.Replace(c.grant(t, "everywhere", "get"), "//everywhere", "//shpo", 1)
+	c.mustDo(t, http.MethodPost, rbac+"/clusterroles",
+		"{metadata: {name: locker}, rules: [{apiGroups: [coordination.k8s.io], resources: [leases], verbs: ['*']}]}")
+	c.mustDo(t, http.MethodPost, rbac+"/clusterrolebindings",
+		"{metadata: {name: locker}, roleRef: {kind: ClusterRole, name: locker}, subjects: [{kind: ServiceAccount, name: locker, namespace: everywhere}]}")
+	servertest.Eventually(t, "the ClusterRole applies", func() bool {
+		l, err := locker.OpenLocker(t.Context(), rawURL, locker.Config{})
+		return err == nil && l.Close() == nil
+	})
+	servertest.WantFinding(t, open(t, rawURL, locker.Config{}), "namespace", locker.SeverityWarning, `"shpo" does not exist`)
+}
+
+// testTwoServers holds locks through a balancer whose first connection leads to a server that fails.
+func (c cluster) testTwoServers(t *testing.T) {
+	replica := c.AddReplica(t)
+	survive := func(t *testing.T, event func()) {
+		var dials atomic.Int32
+		b := open(t, c.URL, locker.Config{Dial: func(ctx context.Context, network, addr string) (net.Conn, error) {
+			if dials.Add(1)%2 == 1 {
+				addr = replica.Addr
+			}
+			return new(net.Dialer).DialContext(ctx, network, addr)
+		}})
+		client, err := locker.New(b, locker.WithTTL(9*time.Second))
+		servertest.Must(t, err)
+		defer client.Close()
+		lock, err := client.Acquire(t.Context(), t.Name())
+		servertest.Must(t, err)
+		event()
+		deadline := lock.Deadline()
+		servertest.Eventually(t, "the lock is renewed or lost", func() bool { return lock.Err() != nil || lock.Deadline().After(deadline) })
+		servertest.Must(t, lock.Err())
+		servertest.Must(t, client.Ping(t.Context()))
+		servertest.Must(t, lock.Release(t.Context()))
+	}
+	t.Run("one loses its etcd", func(t *testing.T) {
+		survive(t, func() { servertest.Must(t, replica.EtcdLink.Pause(t.Context())) })
+	})
+	servertest.Must(t, replica.EtcdLink.Resume(t.Context()))
+	t.Run("one drains", func(t *testing.T) {
+		survive(t, func() { replica.Drain(t) })
+	})
 }
 
 func (c cluster) testFormat(t *testing.T) {

@@ -24,8 +24,11 @@ type store struct {
 	skew       time.Duration
 	disconnect func()
 
+	// names lists the only Leases that the account may read. It is nil if it may read all.
+	names atomic.Pointer[[]string]
+
 	local  clock.Clock
-	sample atomic.Pointer[clockSample] // set by the Get in open
+	sample atomic.Pointer[clockSample] // set by the first reply in open
 }
 
 var _ interface {
@@ -56,10 +59,13 @@ func (s *store) leases() string {
 
 func (s *store) path(key string) string { return s.leases() + "/" + leaseName(key) }
 
+// sender is api.do or api.repeat.
+type sender func(ctx context.Context, method, path string, body []byte) (reply, error)
+
 // call sends a request, decodes a successful reply into result, and returns the server's time.
-func (s *store) call(ctx context.Context, method, path string, body []byte, result any) (time.Time, error) {
+func (s *store) call(ctx context.Context, send sender, method, path string, body []byte, result any) (time.Time, error) {
 	sent := s.local.Now()
-	r, err := s.api.do(ctx, method, path, body)
+	r, err := send(ctx, method, path, body)
 	switch {
 	case err != nil && !isMissing(err):
 		return r.date, err
@@ -72,13 +78,23 @@ func (s *store) call(ctx context.Context, method, path string, body []byte, resu
 	return r.date, err
 }
 
+// probe reads a Lease that the account may read, on a new connection.
+func (s *store) probe(ctx context.Context) error {
+	if names := s.names.Load(); names != nil {
+		return s.api.probe(ctx, s.leases()+"/"+url.PathEscape((*names)[0]))
+	}
+	return s.api.probe(ctx, s.path(""))
+}
+
 // Get reads the latest state, because it names no resourceVersion.
 func (s *store) Get(ctx context.Context, key string) (casbackend.Entry, error) {
 	var l lease
-	now, err := s.call(ctx, http.MethodGet, s.path(key), nil, &l)
+	now, err := s.call(ctx, s.api.repeat, http.MethodGet, s.path(key), nil, &l)
 	switch {
 	case isMissing(err):
 		return casbackend.Entry{Now: now}, nil
+	case hasCode(err, http.StatusForbidden) && s.names.Load() != nil:
+		return casbackend.Entry{}, fmt.Errorf("%w, or add %s to its resourceNames", err, leaseName(key))
 	case err != nil:
 		return casbackend.Entry{}, err
 	}
@@ -91,7 +107,7 @@ func (s *store) Put(ctx context.Context, key string, old casbackend.Version, rec
 		method, path = http.MethodPost, s.leases()
 	}
 	var l lease
-	if _, err := s.call(ctx, method, path+"?fieldManager="+manager, encodeLease(key, old, rec, s.serverTime()), &l); err != nil {
+	if _, err := s.call(ctx, s.api.do, method, path+"?fieldManager="+manager, encodeLease(key, old, rec, s.serverTime()), &l); err != nil {
 		return "", asConflict(err)
 	}
 	return l.version(), nil
@@ -117,7 +133,7 @@ func (s *store) Stream(ctx context.Context, key string, seen casbackend.Version,
 var errWatchRejected = errors.New("the API server ended the watch with an error")
 
 func (s *store) watch(ctx context.Context, key, from string, seen casbackend.Version, changed func(casbackend.Version, casbackend.Record)) error {
-	if err := s.api.others.await(ctx); err != nil {
+	if err := s.api.pause.await(ctx); err != nil {
 		return err
 	}
 	query := url.Values{"watch": {"1"}, "fieldSelector": {"metadata.name=" + leaseName(key)}, "resourceVersion": {from}}
@@ -160,7 +176,7 @@ func (s *store) page(ctx context.Context, selector, cursor string, limit int) (e
 	}
 	snapshot, token, _ := strings.Cut(cursor, " ")
 	query := url.Values{"labelSelector": {selector}, "limit": {strconv.Itoa(limit)}, "continue": {token}}
-	now, err := s.call(ctx, http.MethodGet, s.leases()+"?"+query.Encode(), nil, &list)
+	now, err := s.call(ctx, s.api.repeat, http.MethodGet, s.leases()+"?"+query.Encode(), nil, &list)
 	if err == nil && cursor != "" {
 		now, err = time.Parse(time.RFC3339, snapshot)
 	}
@@ -182,6 +198,9 @@ func (s *store) page(ctx context.Context, selector, cursor string, limit int) (e
 const pruneBatch = 32
 
 func (s *store) Expired(ctx context.Context, age time.Duration) (expired []casbackend.Entry, _ error) {
+	if s.names.Load() != nil {
+		return nil, nil // the account cannot list Leases, and its few do not pile up
+	}
 	// The label and the estimate can each be a second off. They only narrow the search.
 	selector := fmt.Sprint(endLabel, "<", s.serverTime().Add(3*time.Second-age).Unix())
 	for cursor := ""; ; {

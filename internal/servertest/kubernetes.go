@@ -17,8 +17,11 @@ import (
 	"os"
 	"path"
 	"path/filepath"
+	"slices"
 	"strconv"
 	"strings"
+	"sync"
+	"syscall"
 	"testing"
 	"time"
 )
@@ -31,6 +34,7 @@ type KubeServer struct {
 
 	admin      *http.Client
 	adminToken string
+	common     []string // the part of the command line that all API servers of the cluster share
 }
 
 // Kubernetes starts a server that is stopped when the test ends. It skips the test outside the long
@@ -71,30 +75,18 @@ func StartKubernetes(ctx context.Context) (*KubeServer, error) {
 	if k.Etcd, err = StartEtcd(ctx, EtcdOptions{Private: true}); err != nil {
 		return nil, err
 	}
-	var addr string
-	k.Server, err = start(ctx, kind{
-		name: "kubernetes",
-		prepare: func(dir string, port int) ([]string, error) {
-			addr = "127.0.0.1:" + strconv.Itoa(port)
-			tokens, signingKey := filepath.Join(dir, "tokens.csv"), filepath.Join(dir, "accounts.pem")
-			err := errors.Join(cert.write(certFile(dir), keyFile(dir)), writeSigningKey(signingKey),
-				os.WriteFile(tokens, []byte(k.adminToken+",admin,1,system:masters\n"), 0o600))
-			return []string{
-				program, "--etcd-servers=http://" + k.Etcd.Addr,
-				"--bind-address=127.0.0.1", "--advertise-address=127.0.0.1", "--secure-port=" + strconv.Itoa(port),
-				"--tls-cert-file=" + certFile(dir), "--tls-private-key-file=" + keyFile(dir),
-				"--endpoint-reconciler-type=none", "--service-cluster-ip-range=10.0.0.0/24",
-				"--token-auth-file=" + tokens, "--authorization-mode=RBAC", "--service-account-issuer=https://" + addr,
-				"--service-account-key-file=" + signingKey, "--service-account-signing-key-file=" + signingKey,
-			}, err
-		},
-		ready: func(ctx context.Context, _ string) error {
-			_, err := k.send(ctx, k.adminToken, http.MethodGet, "https://"+addr+"/readyz", "")
-			if err != nil {
-				awaitNextProbe(ctx)
-			}
-			return err
-		},
+	k.Server, err = k.startAPIServer(ctx, func(dir string) ([]string, error) {
+		tokens, signingKey := filepath.Join(dir, "tokens.csv"), filepath.Join(dir, "accounts.pem")
+		err := errors.Join(cert.write(certFile(dir), keyFile(dir)), writeSigningKey(signingKey),
+			os.WriteFile(tokens, []byte(k.adminToken+",admin,1,system:masters\n"), 0o600))
+		k.common = []string{
+			program, "--bind-address=127.0.0.1", "--advertise-address=127.0.0.1",
+			"--tls-cert-file=" + certFile(dir), "--tls-private-key-file=" + keyFile(dir),
+			"--endpoint-reconciler-type=none", "--service-cluster-ip-range=10.0.0.0/24",
+			"--token-auth-file=" + tokens, "--authorization-mode=RBAC", "--service-account-issuer=https://127.0.0.1",
+			"--service-account-key-file=" + signingKey, "--service-account-signing-key-file=" + signingKey,
+		}
+		return []string{"--etcd-servers=http://" + k.Etcd.Addr}, err
 	})
 	if err != nil {
 		return nil, errors.Join(err, k.Etcd.Stop())
@@ -104,6 +96,77 @@ func StartKubernetes(ctx context.Context) (*KubeServer, error) {
 		return nil, errors.Join(err, k.Stop())
 	}
 	return k, nil
+}
+
+// startAPIServer starts an API server with the flags that prepare returns.
+func (k *KubeServer) startAPIServer(ctx context.Context, prepare func(dir string) ([]string, error)) (*Server, error) {
+	var addr string
+	return start(ctx, kind{
+		name: "kubernetes",
+		prepare: func(dir string, port int) ([]string, error) {
+			addr = "127.0.0.1:" + strconv.Itoa(port)
+			flags, err := prepare(dir)
+			return slices.Concat(k.common, flags, []string{"--secure-port=" + strconv.Itoa(port)}), err
+		},
+		ready: func(ctx context.Context, _ string) error {
+			_, err := k.send(ctx, k.adminToken, http.MethodGet, "https://"+addr+"/readyz", "")
+			if err != nil {
+				awaitNextProbe(ctx)
+			}
+			return err
+		},
+	})
+}
+
+// KubeReplica is another API server of a cluster. It accepts the same certificate authority and tokens.
+type KubeReplica struct {
+	*Server
+	// EtcdLink is the proxy through which it reaches etcd. Pausing that cuts it off.
+	EtcdLink *Server
+
+	cluster *KubeServer
+}
+
+// AddReplica starts another API server, which is stopped when the test ends.
+func (k *KubeServer) AddReplica(tb testing.TB) *KubeReplica {
+	tb.Helper()
+	r := &KubeReplica{EtcdLink: EtcdProxy(tb, k.Etcd, "gateway"), cluster: k}
+	r.Server = use(tb, "kubernetes", func(ctx context.Context) (*Server, error) {
+		return k.startAPIServer(ctx, func(string) ([]string, error) {
+			return []string{"--etcd-servers=http://" + r.EtcdLink.Addr, "--shutdown-send-retry-after"}, nil
+		})
+	})
+	return r
+}
+
+// Drain begins a shutdown, and returns when the replica replies to new requests with 429. A request that
+// never ends keeps it in that state for a minute.
+func (r *KubeReplica) Drain(tb testing.TB) {
+	tb.Helper()
+	k, namespaces := r.cluster, "https://"+r.Addr+"/api/v1/namespaces"
+	body, upload := io.Pipe()
+	req, err := http.NewRequestWithContext(tb.Context(), http.MethodPost, namespaces, body)
+	Must(tb, err)
+	req.Header = http.Header{"Authorization": {"Bearer " + k.adminToken}, "Content-Type": {"application/json"}, "Expect": {"100-continue"}}
+	transport := &http.Transport{TLSClientConfig: k.TLS.Clone(), ExpectContinueTimeout: startTimeout}
+	var uploading sync.WaitGroup
+	uploading.Go(func() {
+		if resp, err := transport.RoundTrip(req); err == nil {
+			_ = resp.Body.Close()
+		}
+	})
+	tb.Cleanup(func() {
+		upload.CloseWithError(context.Canceled)
+		uploading.Wait()
+	})
+	_, err = io.WriteString(upload, "{") // returns once the server reads the body
+	Must(tb, err)
+	Must(tb, r.current.cmd.Process.Signal(syscall.SIGTERM))
+	Eventually(tb, "the API server drains", func() bool {
+		awaitNextProbe(tb.Context())
+		_, err := k.send(tb.Context(), k.adminToken, http.MethodGet, namespaces, "")
+		return err != nil && strings.Contains(err.Error(), "429 Too Many Requests")
+	})
 }
 
 // Stop stops the API server and its etcd.
@@ -138,6 +201,11 @@ func (k *KubeServer) Grant(ctx context.Context, namespace string, verbs ...strin
 // Login writes a new token of a service account to a file, and returns a URL that uses it. It waits
 // until the account may get Leases, because a new RoleBinding takes a moment to apply.
 func (k *KubeServer) Login(ctx context.Context, namespace, account string) (string, error) {
+	return k.LoginFor(ctx, namespace, account, "absent")
+}
+
+// LoginFor is like Login for an account that may get only the named Lease, which must not exist yet.
+func (k *KubeServer) LoginFor(ctx context.Context, namespace, account, lease string) (string, error) {
 	reply, err := k.Do(ctx, http.MethodPost, "/api/v1/namespaces/"+namespace+"/serviceaccounts/"+account+"/token",
 		"spec: {expirationSeconds: 86400}")
 	if err != nil {
@@ -149,7 +217,7 @@ func (k *KubeServer) Login(ctx context.Context, namespace, account string) (stri
 	}
 	ctx, cancel := context.WithTimeout(ctx, startTimeout)
 	defer cancel()
-	probe := "https://" + k.Addr + "/apis/coordination.k8s.io/v1/namespaces/" + namespace + "/leases/absent"
+	probe := "https://" + k.Addr + "/apis/coordination.k8s.io/v1/namespaces/" + namespace + "/leases/" + lease
 	for ; ; awaitNextProbe(ctx) {
 		if _, err := k.send(ctx, issued.Status.Token, http.MethodGet, probe, ""); errors.Is(err, os.ErrNotExist) {
 			break

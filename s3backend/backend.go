@@ -11,14 +11,14 @@ import (
 	"time"
 
 	"github.com/aws/aws-sdk-go-v2/service/s3"
+	"github.com/aws/aws-sdk-go-v2/service/s3/types"
 
 	"github.com/locker/locker"
 	"github.com/locker/locker/casbackend"
 )
 
 const (
-	scheme      = "s3"
-	openTimeout = 10 * time.Second
+	scheme = "s3"
 	// gracePeriod is short, because HTTP/1 has no ping: only a cancellation frees the slot of a
 	// request on a dead connection.
 	gracePeriod = 2 * time.Second
@@ -37,6 +37,12 @@ type Options struct {
 	// Cleanup deletes the objects of keys that have been free for ten minutes. Set it only if the
 	// server checks If-Match and deletes in one atomic step. Otherwise it can delete a held lock.
 	Cleanup bool
+	// Encryption is the server-side encryption that each write asks for, as a bucket's policy may
+	// demand. By default the bucket's own setting applies.
+	Encryption types.ServerSideEncryption
+	// KMSKeyID is the ID, alias or ARN of the KMS key to encrypt with. It makes "aws:kms" the default
+	// of Encryption.
+	KMSKeyID string
 	// Logger receives a warning if unused objects cannot be deleted. It may be nil.
 	Logger *slog.Logger
 }
@@ -47,24 +53,33 @@ type Backend struct {
 	store *store
 }
 
-// New returns a Backend on the bucket. It fails unless the server rejects a stale write.
+// New returns a Backend on the bucket. It fails unless the server accepts a correct conditional write
+// and rejects a stale one. If the account can only read, that test precedes the first write instead.
 //
-// The Backend turns off the client's retries for its own requests. It sends at most 24 at a time,
-// and does not close the client's connections.
+// The Backend replaces the client's retries with its own. It keeps the client's checksum settings,
+// unless the server rejects them. It sends at most 25 requests at a time, and does not close the
+// client's connections.
 func New(ctx context.Context, client *s3.Client, bucket string, opts Options) (*Backend, error) {
 	return newBackend(ctx, client, bucket, opts, func() {})
 }
 
 func newBackend(ctx context.Context, client *s3.Client, bucket string, opts Options, closeIdle func()) (*Backend, error) {
 	s := &store{
-		client:    client,
-		bucket:    bucket,
-		dir:       strings.TrimPrefix(strings.Trim(opts.Prefix, "/")+"/locks/", "/"),
-		skew:      cmp.Or(opts.ClockSkew, time.Second),
-		cleanup:   opts.Cleanup,
-		limiter:   casbackend.NewLimiter(gracePeriod, closeIdle),
-		closeIdle: closeIdle,
+		client:     client,
+		bucket:     bucket,
+		dir:        strings.TrimPrefix(strings.Trim(opts.Prefix, "/")+"/locks/", "/"),
+		skew:       cmp.Or(opts.ClockSkew, time.Second),
+		cleanup:    opts.Cleanup,
+		encryption: opts.Encryption,
+		limiter:    casbackend.NewLimiter(gracePeriod, closeIdle),
+		closeIdle:  closeIdle,
+		probing:    make(chan struct{}, 1),
 	}
+	if opts.KMSKeyID != "" {
+		s.kmsKeyID = &opts.KMSKeyID
+		s.encryption = cmp.Or(opts.Encryption, types.ServerSideEncryptionAwsKms)
+	}
+	s.limiter.SetProbe(s.reconnect)
 	var err error
 	switch {
 	case client == nil:
@@ -75,8 +90,12 @@ func newBackend(ctx context.Context, client *s3.Client, bucket string, opts Opti
 		err = errors.New(`invalid prefix: it must be at most 900 bytes of UTF-8, and no element may be empty, "." or ".."`)
 	case opts.ClockSkew < 0 || opts.ClockSkew > time.Hour:
 		err = fmt.Errorf("invalid clock skew %v: it must be positive and at most 1h", opts.ClockSkew)
+	case s.encryption != "" && !isEncryption(s.encryption):
+		err = errors.New("invalid encryption: it must be " + encryptions)
+	case opts.KMSKeyID != "" && !usesKMS(s.encryption):
+		err = errors.New("a KMS key needs the encryption aws:kms or aws:kms:dsse")
 	default:
-		err = s.probe(ctx)
+		err = s.open(ctx)
 	}
 	if errors.Is(err, context.DeadlineExceeded) {
 		err = unavailable(err)
@@ -99,6 +118,19 @@ func newBackend(ctx context.Context, client *s3.Client, bucket string, opts Opti
 
 // RefusesFor implements [locker.Refuser].
 func (b *Backend) RefusesFor(l locker.Locker) bool { return l == b }
+
+// InspectsFor reports whether i is b, and not a type that embeds it. See [locker.BatchInspector].
+func (b *Backend) InspectsFor(i locker.Inspector) bool { return i == b }
+
+const encryptions = "AES256, aws:kms or aws:kms:dsse"
+
+func isEncryption(e types.ServerSideEncryption) bool {
+	return e == types.ServerSideEncryptionAes256 || usesKMS(e)
+}
+
+func usesKMS(e types.ServerSideEncryption) bool {
+	return e == types.ServerSideEncryptionAwsKms || e == types.ServerSideEncryptionAwsKmsDsse
+}
 
 // validDir rejects names that gateways and proxies would rewrite, or that leave no room for a hash.
 func validDir(dir string) bool { return fs.ValidPath(dir+"name") && len(dir) <= 900+len("/locks/") }

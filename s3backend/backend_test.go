@@ -83,9 +83,9 @@ func TestBilledRequests(t *testing.T) {
 		}
 	}
 	open(t, m.url)
-	check("the first Open", "PUT PUT PUT")
+	check("the first Open", "GET PUT PUT PUT PUT")
 	b := open(t, m.url)
-	check("Open", "PUT PUT")
+	check("Open", "GET PUT PUT PUT")
 	lease := acquire(t, b, "k")
 	check("Acquire of a new key", "GET PUT GET PUT")
 	lease, err := b.Extend(t.Context(), lease)
@@ -137,7 +137,7 @@ func TestOpenRejectsServerThatIgnoresConditions(t *testing.T) {
 }
 
 // With the SDK's retries, the second attempt would report a conflict with the first.
-func TestWriteIsSentOnce(t *testing.T) {
+func TestPutIsSentOnce(t *testing.T) {
 	t.Parallel()
 	m := startMock(t)
 	cfg, err := config.LoadDefaultConfig(t.Context(), config.WithRegion("r"), config.WithBaseEndpoint(m.URL), config.WithRetryMaxAttempts(5))
@@ -152,7 +152,7 @@ func TestWriteIsSentOnce(t *testing.T) {
 		fail(w, http.StatusInternalServerError, "InternalError")
 		return true
 	})
-	_, err = b.Extend(t.Context(), lease)
+	_, err = b.Store().Put(t.Context(), "new", "", casbackend.Record{})
 	if want(t, err, locker.ErrUnavailable); m.sent() != "PUT" {
 		t.Error("the write was repeated")
 	}
@@ -282,6 +282,7 @@ func TestReview(t *testing.T) {
 	}{
 		{nil, "atomicity ok, versioning ok"},
 		{versioned, "atomicity ok, versioning warning"},
+		{rejectUpdates, "atomicity warning, versioning ok"},
 		{ignore(http.MethodPut, "If-Match"), "atomicity unsafe, versioning ok"},
 		{ignore(http.MethodPut, "If-None-Match"), "atomicity unsafe, versioning ok"},
 	} {
@@ -312,6 +313,8 @@ func TestBadURL(t *testing.T) {
 		"s3://bucket?clock_skew=1s&clock_skew=2s":           "given once",
 		m.url + "&clock_skew=2h":                            "at most 1h",
 		"s3://bucket?cleanup=hunter2":                       "true or false",
+		"s3://bucket?sse=hunter2":                           "AES256, aws:kms",
+		m.url + "&sse=AES256&sse_kms_key_id=k":              "a KMS key needs",
 		"s3://other?endpoint=" + m.URL:                      "NoSuchBucket",
 	} {
 		_, err := locker.Open(t.Context(), url)

@@ -12,12 +12,14 @@
 //
 // Credentials and other settings come from the SDK's default configuration. The parameters are:
 //
-//	region      overrides the configured region
-//	endpoint    the URL of a compatible server
-//	path_style  true puts the bucket in the path; the default is true only with an endpoint
-//	poll        Options.PollInterval
-//	clock_skew  Options.ClockSkew
-//	cleanup     Options.Cleanup
+//	region          overrides the configured region
+//	endpoint        the URL of a compatible server
+//	path_style      true puts the bucket in the path; the default is true only with an endpoint
+//	poll            Options.PollInterval
+//	clock_skew      Options.ClockSkew
+//	cleanup         Options.Cleanup
+//	sse             Options.Encryption
+//	sse_kms_key_id  Options.KMSKeyID
 //
 // [The guide] has the IAM policy and the number of billed requests.
 //

@@ -3,9 +3,11 @@ package s3backend
 import (
 	"context"
 	"crypto/sha256"
+	"errors"
 	"math/rand/v2"
 	"slices"
 	"strconv"
+	"strings"
 	"time"
 
 	"github.com/aws/aws-sdk-go-v2/aws"
@@ -23,7 +25,12 @@ const (
 	parallelReads = 8
 )
 
-// List uses the name of a page's last object as the cursor.
+// A cursor is one of these prefixes and its value.
+const (
+	byToken = "token:" // a continuation token
+	byName  = "name:"  // the name after which to start, which directory buckets do not support
+)
+
 func (s *store) List(ctx context.Context, cursor string) ([]casbackend.Entry, string, error) {
 	page, err := s.list(ctx, cursor)
 	if err != nil {
@@ -46,7 +53,10 @@ func (s *store) Expired(ctx context.Context, age time.Duration) ([]casbackend.En
 		return nil, err
 	}
 	if page.next != "" {
-		later, err := s.list(ctx, max(page.next, s.name(strconv.Itoa(rand.Int()))))
+		later, err := s.list(ctx, byName+max(page.last, s.name(strconv.Itoa(rand.Int()))))
+		if isUnsupported(err) {
+			later, err = s.list(ctx, page.next)
+		}
 		if err != nil {
 			return nil, err
 		}
@@ -62,29 +72,49 @@ func (s *store) Expired(ctx context.Context, age time.Duration) ([]casbackend.En
 
 type listing struct {
 	objects []types.Object // of keys only
-	next    string
+	last    string         // the name of the last object of any kind
+	next    string         // the cursor of the next page
 	now     time.Time
 }
 
-func (s *store) list(ctx context.Context, after string) (page listing, _ error) {
+func (s *store) list(ctx context.Context, cursor string) (page listing, _ error) {
 	in := &s3.ListObjectsV2Input{Bucket: &s.bucket, Prefix: &s.dir}
-	if after != "" {
-		in.StartAfter = &after
+	if token, ok := strings.CutPrefix(cursor, byToken); ok {
+		in.ContinuationToken = &token
+	} else if name, ok := strings.CutPrefix(cursor, byName); ok {
+		in.StartAfter = &name
 	}
-	out, err := casbackend.Send(ctx, s.limiter, false, func(ctx context.Context) (*s3.ListObjectsV2Output, error) {
-		return s.client.ListObjectsV2(ctx, in, once)
+	out, err := sendRead(ctx, s, func(ctx context.Context) (*s3.ListObjectsV2Output, error) {
+		return s.client.ListObjectsV2(ctx, in, s.configureRead)
 	})
 	if err != nil {
-		return page, s.explain(err)
+		return page, err
 	}
-	if n := len(out.Contents); n > 0 && aws.ToBool(out.IsTruncated) {
-		page.next = aws.ToString(out.Contents[n-1].Key)
+	if n := len(out.Contents); n > 0 {
+		page.last = aws.ToString(out.Contents[n-1].Key)
+	}
+	if aws.ToBool(out.IsTruncated) {
+		page.next = nextCursor(aws.ToString(out.NextContinuationToken), page.last)
+		if page.next == "" || page.next == cursor {
+			return page, errors.New("the server truncated a listing, and gave no way to continue it")
+		}
 	}
 	page.now, _ = awsmiddleware.GetServerTime(out.ResultMetadata)
 	page.objects = slices.DeleteFunc(out.Contents, func(o types.Object) bool {
 		return len(aws.ToString(o.Key)) != len(s.dir)+2*sha256.Size
 	})
 	return page, nil
+}
+
+// nextCursor prefers the token, because a truncated page can be empty.
+func nextCursor(token, lastName string) string {
+	switch {
+	case token != "":
+		return byToken + token
+	case lastName != "":
+		return byName + lastName
+	}
+	return ""
 }
 
 // readAll omits objects that have been deleted since they were listed.

@@ -94,7 +94,7 @@ func (m *mock) serve(w http.ResponseWriter, r *http.Request) {
 		m.list(w, r)
 	case !exists && (r.Method != http.MethodPut || match != ""):
 		fail(w, http.StatusNotFound, "NoSuchKey")
-	case exists && r.Header.Get("If-None-Match") == "*", cmp.Or(match, o.ETag) != o.ETag:
+	case exists && r.Header.Get("If-None-Match") == "*", match != "" && strings.Trim(match, `"`) != strings.Trim(o.ETag, `"`):
 		fail(w, http.StatusPreconditionFailed, "PreconditionFailed")
 	case r.Method == http.MethodPut:
 		body, _ := io.ReadAll(r.Body)
@@ -112,18 +112,20 @@ func (m *mock) serve(w http.ResponseWriter, r *http.Request) {
 
 func (m *mock) list(w http.ResponseWriter, r *http.Request) {
 	var page struct {
-		XMLName     xml.Name `xml:"ListBucketResult"`
-		Contents    []stored
-		IsTruncated bool
+		XMLName               xml.Name `xml:"ListBucketResult"`
+		Contents              []stored
+		IsTruncated           bool
+		NextContinuationToken string
 	}
 	query := r.URL.Query()
 	for _, name := range slices.Sorted(maps.Keys(m.objects)) {
-		if strings.HasPrefix(name, query.Get("prefix")) && name > query.Get("start-after") {
+		if strings.HasPrefix(name, query.Get("prefix")) && name > cmp.Or(query.Get("continuation-token"), query.Get("start-after")) {
 			page.Contents = append(page.Contents, m.objects[name])
 		}
 	}
 	if len(page.Contents) > m.pageSize {
 		page.Contents, page.IsTruncated = page.Contents[:m.pageSize], true
+		page.NextContinuationToken = page.Contents[m.pageSize-1].Key
 	}
 	_ = xml.NewEncoder(w).Encode(page)
 }

@@ -1,6 +1,7 @@
 package s3backend
 
 import (
+	"cmp"
 	"context"
 	"crypto/rand"
 	"errors"
@@ -16,40 +17,7 @@ import (
 	"github.com/locker/locker/casbackend"
 )
 
-const (
-	probeName    = "probe"
-	reviewPrefix = "locker-review/"
-	staleETag    = `"00000000000000000000000000000000"`
-)
-
-// probe sends conditional requests that must fail, because some servers ignore the conditions.
-func (s *store) probe(ctx context.Context) error {
-	ctx, cancel := context.WithTimeout(ctx, openTimeout)
-	defer cancel()
-	name := s.dir + probeName
-	_, err := s.write(ctx, name, "", object{})
-	if err == nil { // this is the prefix's first client
-		_, err = s.write(ctx, name, "", object{})
-	}
-	if err := wantConflict(err, "If-None-Match on PutObject, so it cannot keep locks"); err != nil {
-		return err
-	}
-	_, err = s.write(ctx, name, staleETag, object{})
-	if err := wantConflict(err, "If-Match on PutObject, so it cannot keep locks"); err != nil || !s.cleanup {
-		return err
-	}
-	return wantConflict(s.remove(ctx, name, staleETag), "If-Match on DeleteObject, so cleanup must be off")
-}
-
-func wantConflict(err error, condition string) error {
-	switch {
-	case err == nil:
-		return errors.New("the server ignores " + condition)
-	case errors.Is(err, casbackend.ErrConflict):
-		return nil
-	}
-	return err
-}
+const reviewPrefix = "locker-review/"
 
 // The size of Review's test. Each key is created and then replaced.
 const (
@@ -68,6 +36,15 @@ func (b *Backend) Review(ctx context.Context) ([]locker.Finding, error) {
 	if _, err := b.Inspect(ctx, reviewPrefix); err != nil { // such as ErrClosed
 		return nil, err
 	}
+	switch _, err := b.store.verified(ctx); {
+	case isDenied(err):
+		return []locker.Finding{{
+			Topic: "permissions", Severity: locker.SeverityWarning,
+			Message: "the account cannot write, so it can only inspect locks: " + b.store.permissionAdvice(),
+		}}, nil
+	case err != nil:
+		return nil, &locker.Error{Op: "review", Backend: scheme, Err: err}
+	}
 	var findings []locker.Finding
 	for _, review := range []func(context.Context) (locker.Finding, error){b.store.reviewAtomicity, b.store.reviewVersioning} {
 		finding, err := review(ctx)
@@ -81,78 +58,102 @@ func (b *Backend) Review(ctx context.Context) ([]locker.Finding, error) {
 
 func (s *store) reviewAtomicity(ctx context.Context) (locker.Finding, error) {
 	finding := locker.Finding{Topic: "atomicity"}
+	unwon := 0
 	for range raceKeys {
-		winners, err := s.races(ctx, reviewPrefix+rand.Text())
-		if winners > 1 {
-			finding.Severity = locker.SeverityUnsafe
-			finding.Message = fmt.Sprintf("%d concurrent conditional requests succeeded on one version of an object, "+
-				"so a lock can be granted twice: use another server", winners)
-			if s.cleanup {
-				finding.Message += ", or try again with cleanup off"
+		results, err := s.races(ctx, reviewPrefix+rand.Text())
+		for _, winners := range results {
+			if winners > 1 {
+				return s.unsafeFinding(winners), nil
 			}
-			return finding, nil
+			if winners == 0 {
+				unwon++
+			}
 		}
 		if err != nil {
 			return finding, err
 		}
 	}
-	finding.Message = fmt.Sprintf("none of %d races between %d conditional requests had two winners", raceKeys*racesPerKey, racers)
+	const races = raceKeys * racesPerKey
+	if unwon > 0 {
+		finding.Severity = locker.SeverityWarning
+		finding.Message = fmt.Sprintf("%d of %d races between %d correct conditional requests had no winner, "+
+			"so a free lock may not be granted, and those races prove nothing", unwon, races, racers)
+		return finding, nil
+	}
+	finding.Message = fmt.Sprintf("each of %d races between %d conditional requests had one winner", races, racers)
 	return finding, nil
 }
 
-// races returns the greatest number of requests that replaced one version of a new key.
-func (s *store) races(ctx context.Context, key string) (most int32, _ error) {
-	for round := 1; ; round++ {
-		e, err := s.Get(ctx, key)
-		if err != nil {
-			return most, err
-		}
-		if round > racesPerKey || most > 1 {
-			if e.Version != "" {
-				_ = s.Prune(ctx, key, e.Version) // only cleanup requires the permission
-			}
-			return most, nil
-		}
-		var winners atomic.Int32
-		var requests errgroup.Group
-		for i := range racers {
-			requests.Go(func() (err error) {
-				if i == racers/2 && s.cleanup && round == racesPerKey && e.Version != "" {
-					err = s.Prune(ctx, key, e.Version)
-				} else {
-					_, err = s.Put(ctx, key, e.Version, casbackend.Record{})
-				}
-				if err == nil {
-					winners.Add(1)
-				} else if !errors.Is(err, casbackend.ErrConflict) {
-					return err
-				}
-				return nil
-			})
-		}
-		err = requests.Wait()
-		if most = max(most, winners.Load()); err != nil {
-			return most, err
-		}
+func (s *store) unsafeFinding(winners int) locker.Finding {
+	message := fmt.Sprintf("%d concurrent conditional requests succeeded on one version of an object, "+
+		"so a lock can be granted twice: use another server", winners)
+	if s.cleanup {
+		message += ", or try again with cleanup off"
 	}
+	return locker.Finding{Topic: "atomicity", Severity: locker.SeverityUnsafe, Message: message}
 }
 
-// reviewVersioning looks at a new object, because reading the bucket's setting needs a permission.
+// races returns the number of winners of each race on a new key.
+func (s *store) races(ctx context.Context, key string) (results []int, _ error) {
+	e, err := s.Get(ctx, key)
+	for round := 1; round <= racesPerKey && err == nil; round++ {
+		before := e.Version
+		withDelete := s.cleanup && round == racesPerKey && before != ""
+		winners, raceErr := s.race(ctx, key, before, withDelete)
+		e, err = s.Get(ctx, key)
+		if changed := err == nil && e.Version != before; changed {
+			winners = max(winners, 1) // the winner's reply may have been lost
+		}
+		results = append(results, winners)
+		err = cmp.Or(raceErr, err)
+	}
+	if e.Version != "" {
+		_ = s.Prune(ctx, key, e.Version) // only cleanup requires the permission
+	}
+	return results, err
+}
+
+// race returns how many concurrent requests have reported that they replaced one version of the key.
+func (s *store) race(ctx context.Context, key string, version casbackend.Version, withDelete bool) (int, error) {
+	var winners atomic.Int32
+	var requests errgroup.Group
+	for i := range racers {
+		requests.Go(func() (err error) {
+			if withDelete && i == racers/2 {
+				err = s.Prune(ctx, key, version)
+			} else {
+				_, err = s.Put(ctx, key, version, casbackend.Record{})
+			}
+			switch {
+			case err == nil:
+				winners.Add(1)
+			case errors.Is(err, casbackend.ErrConflict), errors.Is(err, casbackend.ErrTransient):
+			default:
+				return err
+			}
+			return nil
+		})
+	}
+	err := requests.Wait()
+	return int(winners.Load()), err
+}
+
+// reviewVersioning looks at a new version, because reading the bucket's setting needs a permission.
 func (s *store) reviewVersioning(ctx context.Context) (locker.Finding, error) {
 	finding := locker.Finding{Topic: "versioning", Message: "the bucket keeps no old versions"}
 	name := s.dir + probeName
-	e, err := s.read(ctx, name)
+	e, err := s.readProbe(ctx)
 	if err == nil {
-		_, err = s.write(ctx, name, e.Version, object{})
+		_, err = s.writeProbe(ctx, *s.dialect.Load(), e.Version)
 	}
 	if err != nil && !errors.Is(err, casbackend.ErrConflict) {
 		return finding, err
 	}
-	out, err := casbackend.Send(ctx, s.limiter, false, func(ctx context.Context) (*s3.HeadObjectOutput, error) {
-		return s.client.HeadObject(ctx, &s3.HeadObjectInput{Bucket: &s.bucket, Key: &name}, once)
+	out, err := sendRead(ctx, s, func(ctx context.Context) (*s3.HeadObjectOutput, error) {
+		return s.client.HeadObject(ctx, &s3.HeadObjectInput{Bucket: &s.bucket, Key: &name}, s.configureRead)
 	})
 	if err != nil {
-		return finding, s.explain(err)
+		return finding, err
 	}
 	if id := aws.ToString(out.VersionId); id != "" && id != "null" {
 		finding.Severity = locker.SeverityWarning

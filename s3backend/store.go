@@ -2,6 +2,7 @@ package s3backend
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"crypto/rand"
 	"crypto/sha256"
@@ -10,11 +11,13 @@ import (
 	"fmt"
 	"io"
 	"net/http"
+	"sync/atomic"
 	"time"
 
 	"github.com/aws/aws-sdk-go-v2/aws"
 	awsmiddleware "github.com/aws/aws-sdk-go-v2/aws/middleware"
 	"github.com/aws/aws-sdk-go-v2/service/s3"
+	"github.com/aws/aws-sdk-go-v2/service/s3/types"
 	smithyhttp "github.com/aws/smithy-go/transport/http"
 
 	"github.com/locker/locker/casbackend"
@@ -26,8 +29,14 @@ type store struct {
 	bucket, dir string
 	skew        time.Duration
 	cleanup     bool
+	encryption  types.ServerSideEncryption
+	kmsKeyID    *string
 	limiter     *casbackend.Limiter
 	closeIdle   func() // does nothing unless the Backend owns the client
+	remedies    remedyBudget
+
+	dialect atomic.Pointer[dialect] // nil until the server has passed the probe
+	probing chan struct{}           // holds a value while a write runs the probe
 }
 
 var _ interface {
@@ -57,13 +66,8 @@ func (s *store) name(key string) string {
 	return fmt.Sprintf("%s%x", s.dir, sha256.Sum256([]byte(key)))
 }
 
-// once configures every request. A repeated write can report a conflict with itself, and the
-// locker.Client already retries. Several compatible servers reject the SDK's default checksums.
-func once(o *s3.Options) {
-	o.Retryer = aws.NopRetryer{}
-	o.RequestChecksumCalculation = aws.RequestChecksumCalculationWhenRequired
-	o.ResponseChecksumValidation = aws.ResponseChecksumValidationWhenRequired
-}
+// configureRead sets the options of a read, which needs no probe.
+func (s *store) configureRead(o *s3.Options) { cmp.Or(s.dialect.Load(), &dialect{}).configure(o) }
 
 func (s *store) ClockError() (resolution, skew time.Duration) { return time.Second, s.skew }
 
@@ -72,11 +76,19 @@ func (s *store) Get(ctx context.Context, key string) (casbackend.Entry, error) {
 }
 
 func (s *store) Put(ctx context.Context, key string, old casbackend.Version, rec casbackend.Record) (casbackend.Version, error) {
-	return s.write(ctx, s.name(key), old, object{Key: key, ID: rec.ID, Holder: rec.Holder, Token: rec.Token, TTL: rec.TTL})
+	d, err := s.verified(ctx)
+	if err != nil {
+		return "", err
+	}
+	return s.write(ctx, d, s.name(key), old, object{Key: key, ID: rec.ID, Holder: rec.Holder, Token: rec.Token, TTL: rec.TTL})
 }
 
 func (s *store) Prune(ctx context.Context, key string, version casbackend.Version) error {
-	return s.remove(ctx, s.name(key), version)
+	d, err := s.verified(ctx)
+	if err != nil {
+		return err
+	}
+	return s.remove(ctx, d, s.name(key), version)
 }
 
 func (s *store) Close() error {
@@ -88,11 +100,12 @@ func (s *store) Close() error {
 var errNoDate = errors.New("the reply has no valid Date header, so leases cannot be timed")
 
 func (s *store) read(ctx context.Context, name string) (casbackend.Entry, error) {
-	return casbackend.Send(ctx, s.limiter, false, func(ctx context.Context) (casbackend.Entry, error) { return s.fetch(ctx, name) })
+	return sendRead(ctx, s, func(ctx context.Context) (casbackend.Entry, error) { return s.fetch(ctx, name) })
 }
 
+// fetch returns the errors of the SDK as they are.
 func (s *store) fetch(ctx context.Context, name string) (casbackend.Entry, error) {
-	out, err := s.client.GetObject(ctx, &s3.GetObjectInput{Bucket: &s.bucket, Key: &name}, once)
+	out, err := s.client.GetObject(ctx, &s3.GetObjectInput{Bucket: &s.bucket, Key: &name}, s.configureRead)
 	if reply, ok := errors.AsType[*smithyhttp.ResponseError](err); ok && errorCode(err) == "NoSuchKey" {
 		now, err := http.ParseTime(reply.Response.Header.Get("Date"))
 		if err != nil {
@@ -101,12 +114,12 @@ func (s *store) fetch(ctx context.Context, name string) (casbackend.Entry, error
 		return casbackend.Entry{Now: now}, nil
 	}
 	if err != nil {
-		return casbackend.Entry{}, s.explain(err)
+		return casbackend.Entry{}, err
 	}
 	defer out.Body.Close()
 	body, err := io.ReadAll(io.LimitReader(out.Body, maxObjectSize))
 	if err != nil {
-		return casbackend.Entry{}, unavailable(err)
+		return casbackend.Entry{}, transient{unavailable(err)}
 	}
 	var o object
 	now, dated := awsmiddleware.GetServerTime(out.ResultMetadata)
@@ -127,7 +140,7 @@ func (s *store) fetch(ctx context.Context, name string) (casbackend.Entry, error
 	}, nil
 }
 
-func (s *store) write(ctx context.Context, name string, old casbackend.Version, o object) (casbackend.Version, error) {
+func (s *store) write(ctx context.Context, d dialect, name string, old casbackend.Version, o object) (casbackend.Version, error) {
 	o.Nonce = rand.Text()
 	body, _ := json.Marshal(o) // strings and numbers cannot fail
 	if isReleased(int64(len(body))) != (o.TTL == 0) {
@@ -136,24 +149,27 @@ func (s *store) write(ctx context.Context, name string, old casbackend.Version, 
 	in := &s3.PutObjectInput{
 		Bucket: &s.bucket, Key: &name, Body: bytes.NewReader(body),
 		ContentType: new("application/json"), CacheControl: new("no-store"),
+		ServerSideEncryption: s.encryption, SSEKMSKeyId: s.kmsKeyID,
 	}
+	d.addChecksum(in, body)
 	if old == "" {
 		in.IfNoneMatch = new("*")
 	} else {
-		in.IfMatch = new(string(old))
+		in.IfMatch = d.ifMatch(old)
 	}
-	out, err := casbackend.Send(ctx, s.limiter, old != "", func(ctx context.Context) (*s3.PutObjectOutput, error) {
-		return s.client.PutObject(ctx, in, once)
+	out, err := send(ctx, s, old != "", func(ctx context.Context) (*s3.PutObjectOutput, error) {
+		return s.client.PutObject(ctx, in, d.configure)
 	})
 	if err != nil {
-		return "", s.explain(err)
+		return "", err
 	}
 	return casbackend.Version(aws.ToString(out.ETag)), nil
 }
 
-func (s *store) remove(ctx context.Context, name string, version casbackend.Version) error {
-	_, err := casbackend.Send(ctx, s.limiter, false, func(ctx context.Context) (*s3.DeleteObjectOutput, error) {
-		return s.client.DeleteObject(ctx, &s3.DeleteObjectInput{Bucket: &s.bucket, Key: &name, IfMatch: new(string(version))}, once)
+func (s *store) remove(ctx context.Context, d dialect, name string, version casbackend.Version) error {
+	in := &s3.DeleteObjectInput{Bucket: &s.bucket, Key: &name, IfMatch: d.ifMatch(version)}
+	_, err := send(ctx, s, false, func(ctx context.Context) (*s3.DeleteObjectOutput, error) {
+		return s.client.DeleteObject(ctx, in, d.configure)
 	})
-	return s.explain(err)
+	return err
 }

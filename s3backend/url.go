@@ -14,13 +14,14 @@ import (
 	awshttp "github.com/aws/aws-sdk-go-v2/aws/transport/http"
 	"github.com/aws/aws-sdk-go-v2/config"
 	"github.com/aws/aws-sdk-go-v2/service/s3"
+	"github.com/aws/aws-sdk-go-v2/service/s3/types"
 
 	"github.com/locker/locker"
 )
 
 func init() { locker.Register(scheme, open) }
 
-const maxConns = 24 // one for each slot of a casbackend.Limiter
+const maxConns = 25 // one for each slot of a casbackend.Limiter, and one for its probe
 
 // settings is a parsed URL.
 type settings struct {
@@ -66,6 +67,9 @@ func open(ctx context.Context, cfg locker.Config) (locker.Locker, error) {
 
 // apply overrides the SDK's configuration, which may also name an endpoint.
 func (s settings) apply(o *s3.Options) {
+	// The probe adds a checksum if the bucket demands one.
+	o.RequestChecksumCalculation = aws.RequestChecksumCalculationWhenRequired
+	o.ResponseChecksumValidation = aws.ResponseChecksumValidationWhenRequired
 	if s.endpoint != "" {
 		o.BaseEndpoint = &s.endpoint
 	}
@@ -109,8 +113,14 @@ func parseURL(u *url.URL) (settings, error) {
 		case "clock_skew":
 			s.ClockSkew, err = time.ParseDuration(value)
 			valid, want = err == nil && s.ClockSkew > 0, "a positive duration"
+		case "sse":
+			s.Encryption = types.ServerSideEncryption(value)
+			valid, want = isEncryption(s.Encryption), encryptions
+		case "sse_kms_key_id":
+			s.KMSKeyID, valid, want = value, value != "", "the ID, alias or ARN of a key"
 		default:
-			return s, fmt.Errorf("unsupported URL parameter %.20q (supported: cleanup, clock_skew, endpoint, path_style, poll, region)", name)
+			return s, fmt.Errorf("unsupported URL parameter %.20q (supported: "+
+				"cleanup, clock_skew, endpoint, path_style, poll, region, sse, sse_kms_key_id)", name)
 		}
 		if !valid || len(values) > 1 {
 			return s, fmt.Errorf("URL parameter %q must be given once, as %s", name, want)

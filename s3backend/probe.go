@@ -1,0 +1,173 @@
+package s3backend
+
+import (
+	"context"
+	"errors"
+	"time"
+
+	"github.com/locker/locker"
+	"github.com/locker/locker/casbackend"
+)
+
+// This file tests a server's conditional requests on an object of their own, before any lock depends
+// on them. Some servers ignore the conditions, and some reject correct ones.
+
+const (
+	probeName    = "probe"
+	probeTimeout = 10 * time.Second
+	staleETag    = `"00000000000000000000000000000000"`
+	// bareETagNote is the holder in a probe object that was written with a bare ETag.
+	bareETagNote = "bare ETag"
+)
+
+// verdict is the error for a server that cannot keep locks.
+type verdict string
+
+func (v verdict) Error() string { return "the server " + string(v) }
+
+const (
+	errIgnoresCreate = verdict("ignores If-None-Match on PutObject, so it cannot keep locks")
+	errIgnoresUpdate = verdict("ignores If-Match on PutObject, so it cannot keep locks")
+	errIgnoresDelete = verdict("ignores If-Match on DeleteObject, so cleanup must be off")
+	errRejectsUpdate = verdict("rejects a correct If-Match on PutObject, with and without quotes, so it cannot keep locks")
+)
+
+// open probes the server. An account that can only read opens without that, to inspect locks.
+func (s *store) open(ctx context.Context) error {
+	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
+	defer cancel()
+	// A read comes first, because net/http repeats only reads on each stale connection of a pool.
+	seen, readErr := s.readProbe(ctx)
+	if errors.Is(readErr, locker.ErrUnavailable) {
+		return readErr
+	}
+	d, err := s.probe(ctx, seen.Version)
+	if err == nil {
+		s.dialect.Store(&d)
+	}
+	if isReadOnly := readErr == nil && isDenied(err); isReadOnly {
+		return nil
+	}
+	return err
+}
+
+// verified returns the server's dialect. If open could not write, it probes the server first.
+func (s *store) verified(ctx context.Context) (dialect, error) {
+	if d := s.dialect.Load(); d != nil {
+		return *d, nil
+	}
+	select {
+	case s.probing <- struct{}{}:
+		defer func() { <-s.probing }()
+	case <-ctx.Done():
+		return dialect{}, refusal{ctx.Err()}
+	}
+	if d := s.dialect.Load(); d != nil {
+		return *d, nil
+	}
+	d, err := s.probe(ctx, "")
+	if err != nil {
+		return d, refusal{err}
+	}
+	s.dialect.Store(&d)
+	return d, nil
+}
+
+// probe returns the first dialect in which the conditions work. Seen is a recent version of the probe
+// object, or empty.
+func (s *store) probe(ctx context.Context, seen casbackend.Version) (dialect, error) {
+	var first error
+	for _, checksum := range checksums(s.client) {
+		d, err := s.probeWith(ctx, dialect{checksum: checksum}, seen)
+		if !isUnsupported(err) {
+			return d, err
+		}
+		if first == nil {
+			first = err
+		}
+	}
+	return dialect{}, first
+}
+
+func (s *store) probeWith(ctx context.Context, d dialect, seen casbackend.Version) (dialect, error) {
+	created, err := s.writeProbe(ctx, d, "")
+	if err == nil { // this is the prefix's first client
+		seen = created
+		_, err = s.writeProbe(ctx, d, "")
+	}
+	if err := wantConflict(err, errIgnoresCreate); err != nil {
+		return d, err
+	}
+	if d, err = s.findETagForm(ctx, d, seen); err != nil {
+		return d, err
+	}
+	_, err = s.writeProbe(ctx, d, staleETag)
+	if err := wantConflict(err, errIgnoresUpdate); err != nil || !s.cleanup {
+		return d, err
+	}
+	err = s.limiter.Repeat(ctx, func(ctx context.Context) error { return s.remove(ctx, d, s.dir+probeName, staleETag) })
+	return d, wantConflict(err, errIgnoresDelete)
+}
+
+// findETagForm proves that a correct conditional write succeeds. All clients of a prefix share the probe
+// object, so a write can lose a race. The winner's write is then the proof, and notes the form it used.
+func (s *store) findETagForm(ctx context.Context, d dialect, seen casbackend.Version) (dialect, error) {
+	if seen == "" {
+		e, err := s.readProbe(ctx)
+		if err != nil {
+			return d, err
+		}
+		seen = e.Version
+	}
+	for _, bare := range []bool{false, true} {
+		d.bareETag = bare
+		_, err := s.writeProbe(ctx, d, seen)
+		if err == nil {
+			return d, nil
+		}
+		lost := errors.Is(err, casbackend.ErrConflict)
+		if !lost && !errors.Is(err, locker.ErrUnavailable) {
+			return d, err
+		}
+		switch e, readErr := s.readProbe(ctx); {
+		case readErr != nil:
+			return d, readErr
+		case e.Version != seen:
+			d.bareETag = e.Holder == bareETagNote
+			return d, nil
+		case !lost:
+			return d, err
+		}
+	}
+	return d, errRejectsUpdate
+}
+
+func (s *store) readProbe(ctx context.Context) (casbackend.Entry, error) {
+	return s.read(ctx, s.dir+probeName)
+}
+
+// writeProbe repeats a write that fails for the moment. A conflict with its own first try does no harm.
+func (s *store) writeProbe(ctx context.Context, d dialect, old casbackend.Version) (version casbackend.Version, err error) {
+	var o object
+	if d.bareETag {
+		o.Holder = bareETagNote
+	}
+	err = s.limiter.Repeat(ctx, func(ctx context.Context) error {
+		version, err = s.write(ctx, d, s.dir+probeName, old, o)
+		if errors.Is(err, errBusy) { // says nothing about the condition
+			return transient{errBusy}
+		}
+		return err
+	})
+	return version, err
+}
+
+func wantConflict(err error, otherwise verdict) error {
+	switch {
+	case err == nil:
+		return otherwise
+	case errors.Is(err, casbackend.ErrConflict):
+		return nil
+	}
+	return err
+}

@@ -24,7 +24,8 @@ The suite uses only keys that start with conformance/, and removes them.
 Records of released locks may remain for two minutes. A run takes about 30
 times the TTL and at least 15 seconds, and up to 75 connections if locks are
 tied to sessions. A slow network or a busy machine can cause liveness
-failures: set CI=true to allow five times as much delay.
+failures: set CI=true to allow five times as much delay. On Kubernetes and
+S3 the suite uses fewer keys.
 
 Examples:
   locker check --review redis://db1:6379
@@ -120,7 +121,8 @@ func check(ctx context.Context, t target, h conformance.Harness, r *report) erro
 	if cleanupErr != nil {
 		printMessage("cannot remove the keys under conformance/: %v", cleanupErr)
 	}
-	if errors.Join(failure, cleanupErr) != nil || r.unsafe() {
+	cleanupFailed := cleanupErr != nil && !errors.Is(cleanupErr, errKept)
+	if failure != nil || cleanupFailed || r.unsafe() {
 		return exitError(exitNo)
 	}
 	return nil
@@ -128,6 +130,7 @@ func check(ctx context.Context, t target, h conformance.Harness, r *report) erro
 
 // harness adds to h everything that is possible without control of the server.
 func harness(h conformance.Harness, t target, admin locker.Locker, used *usedKeys) conformance.Harness {
+	h.Frugal = t.isCostly()
 	h.Open = func(ctx context.Context, net *conformance.Network) (locker.Locker, error) {
 		l, err := t.openThrough(ctx, net)
 		if err != nil {

@@ -3,6 +3,7 @@ package command
 import (
 	"context"
 	"errors"
+	"fmt"
 	"sync"
 	"time"
 
@@ -21,7 +22,9 @@ type keyRecorder struct {
 func (r keyRecorder) Unwrap() locker.Locker { return r.Locker }
 
 func (r keyRecorder) Acquire(ctx context.Context, req locker.Request) (locker.Lease, error) {
-	r.used.set.Store(req.Key, nil)
+	if req.Validate() == nil {
+		r.used.set.Store(req.Key, nil)
+	}
 	return r.Locker.Acquire(ctx, req)
 }
 
@@ -46,43 +49,81 @@ func (r keyRecorder) ExtendBatch(ctx context.Context, leases []locker.Lease) []l
 	return batcher.ExtendBatch(ctx, leases)
 }
 
-// remove deletes what the suite has left to expire, even if ctx is canceled.
+// parallelRemovals is how many keys are removed at a time.
+const parallelRemovals = 8
+
+// forgetter is a backend that keeps a record of a released lock, and can delete it.
+type forgetter interface {
+	Forget(ctx context.Context, key string) error
+}
+
+// remove deletes what the suite has left, even if ctx is canceled. It gives up after an outage, and
+// returns the first error.
 func (u *usedKeys) remove(ctx context.Context, admin locker.Locker) error {
 	breaker, ok := locker.As[locker.Breaker](admin)
 	if !ok {
 		return nil
 	}
-	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), serverTimeout)
-	defer cancel()
+	ctx, giveUp := context.WithCancel(context.WithoutCancel(ctx))
+	defer giveUp()
 	var first error
+	var failed sync.Once
+	var removals sync.WaitGroup
+	slots := make(chan struct{}, parallelRemovals)
 	for key := range u.set.Range {
-		h, err := inspect(ctx, admin, key.(string))
-		if err == nil { // for an expired lock, this removes the state file
-			err = breaker.Break(ctx, h.Holding)
-		}
-		if err == nil || errors.Is(err, locker.ErrLost) {
-			err = forget(ctx, admin, key.(string))
-		}
-		if first == nil {
-			first = err
-		}
+		slots <- struct{}{}
+		removals.Go(func() {
+			defer func() { <-slots }()
+			err := removeKey(ctx, admin, breaker, key.(string))
+			if err != nil {
+				failed.Do(func() { first = err })
+			}
+			if isOutage(err) || errors.Is(err, context.DeadlineExceeded) {
+				giveUp()
+			}
+		})
 	}
+	removals.Wait()
 	return first
 }
 
-// forget deletes the record that a server such as Redis keeps of a released lock. It waits for
-// killed waiters, which stay in the queue for a few seconds.
-func forget(ctx context.Context, l locker.Locker, key string) error {
-	server, ok := locker.As[interface {
-		Forget(ctx context.Context, key string) error
-	}](l)
-	if !ok {
-		return nil
+// removeKey frees a key and deletes its record.
+func removeKey(ctx context.Context, admin locker.Locker, breaker locker.Breaker, key string) error {
+	ctx, cancel := context.WithTimeout(ctx, serverTimeout+admin.Capabilities().Expiry)
+	defer cancel()
+	// Most keys are free, and then one call is enough.
+	if err := forget(ctx, admin, key); !errors.Is(err, locker.ErrHeld) && !errors.Is(err, errors.ErrUnsupported) {
+		return err
 	}
-	for {
-		err := server.Forget(ctx, key)
+	h, err := inspect(ctx, admin, key)
+	if err == nil { // for an expired lock, this removes the state file
+		err = breaker.Break(ctx, h.Holding)
+	}
+	if err != nil && !errors.Is(err, locker.ErrLost) {
+		return err
+	}
+	for { // killed waiters stay in the queue for a few seconds
+		err := forget(ctx, admin, key)
+		if errors.Is(err, errors.ErrUnsupported) {
+			return nil
+		}
 		if !errors.Is(err, locker.ErrHeld) || !sleep(ctx, 100*time.Millisecond) {
 			return err
 		}
 	}
+}
+
+// errKept is the error of a removal that the account may not make. The key is free all the same.
+var errKept = errors.New("the records of released locks remain")
+
+func forget(ctx context.Context, l locker.Locker, key string) error {
+	server, ok := locker.As[forgetter](l)
+	if !ok {
+		return errors.ErrUnsupported
+	}
+	err := server.Forget(ctx, key)
+	if errors.Is(err, locker.ErrRefused) && !isOutage(err) {
+		return fmt.Errorf("%w: %w", errKept, err)
+	}
+	return err
 }

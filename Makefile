@@ -66,7 +66,9 @@ test-long: setup-long ## run the quick and the long tests, without torture and c
 check: bin/golangci-lint ## vet and lint every module, and check formatting and go.mod
 	bin/golangci-lint fmt --diff
 	bin/golangci-lint run ./...
-	set -e; for module in . $(NESTED); do go -C $$module vet ./...; go -C $$module mod tidy -diff; done
+	set -e; for module in . $(NESTED); do go -C $$module vet ./...; done
+	set -e; for module in . $(filter-out s3backend,$(NESTED)); do go -C $$module mod tidy -diff; done
+	s3backend/tidy.sh -diff
 	GOOS=darwin GOARCH=arm64 go vet $(UNOPTIMIZED) ./...
 	GOOS=windows GOARCH=amd64 go vet $(UNOPTIMIZED) ./...
 	set -e; for module in $(NESTED); do (cd $$module && $(CURDIR)/bin/golangci-lint run --new-from-rev $(RELEASE) ./...); done

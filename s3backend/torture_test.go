@@ -16,7 +16,7 @@ import (
 
 var tortureTime = flag.Duration("torture", 15*time.Second, "duration of TestTorture")
 
-// TestTorture builds the torture command in a workspace with this module, and runs it on versitygw.
+// TestTorture builds the torture command in this module's workspace, and runs it on versitygw.
 func TestTorture(t *testing.T) {
 	servertest.Long(t)
 	if _, err := exec.LookPath("versitygw"); err != nil {
@@ -33,13 +33,13 @@ func TestTorture(t *testing.T) {
 	if err := os.WriteFile(filepath.Join(dir, "overlay.json"), overlay, 0o600); err != nil {
 		t.Fatal(err)
 	}
+	program := filepath.Join(dir, "torture")
 	for _, args := range [][]string{
-		{"go", "work", "init", root, module},
-		{"go", "build", "-race", "-overlay", "overlay.json", "-o", "torture", "github.com/locker/locker/torture"},
-		{"./torture", "-backend", "s3", "-time", tortureTime.String()},
+		{"go", "build", "-race", "-overlay", filepath.Join(dir, "overlay.json"), "-o", program, "github.com/locker/locker/torture"},
+		{program, "-backend", "s3", "-time", tortureTime.String()},
 	} {
 		cmd := exec.CommandContext(t.Context(), args[0], args[1:]...)
-		cmd.Dir, cmd.Env = dir, append(os.Environ(), "GOWORK="+filepath.Join(dir, "go.work"), "GOFLAGS=-buildvcs=false")
+		cmd.Env = append(os.Environ(), "GOFLAGS=-buildvcs=false")
 		cmd.Stdout, cmd.Stderr = t.Output(), t.Output()
 		if err := cmd.Run(); err != nil {
 			t.Fatalf("%s: %v", cmd, err)

@@ -27,6 +27,9 @@ import (
 // serverTimeout limits an attempt to connect, a review and a clean-up.
 const serverTimeout = 10 * time.Second
 
+// installWithS3 installs the same program with s3://. Only that module depends on the AWS SDK.
+const installWithS3 = "go install github.com/locker/locker/s3backend/cmd/locker@latest"
+
 // target is the backend that a command uses.
 type target struct {
 	url    string
@@ -38,6 +41,9 @@ func parseTarget(raw string) (target, error) {
 	if err != nil {
 		if _, _, err := lockurl.Parse(raw, []string{"etcd", "etcds"}); err == nil {
 			return target{}, usagef("this build does not support etcd; install locker without -tags noetcd")
+		}
+		if _, _, err := lockurl.Parse(raw, []string{"s3"}); err == nil {
+			return target{}, usagef("this build does not support S3; install the one that does: %s", installWithS3)
 		}
 		return target{}, &locker.Error{Op: "open", Err: err}
 	}
@@ -88,6 +94,9 @@ func sharedTarget(cmd *cli.Command) (target, error) {
 
 func (t target) inMemory() bool { return t.parsed.Scheme == "mem" }
 func (t target) isServer() bool { return t.parsed.Scheme != "file" && !t.inMemory() }
+
+// isCostly reports whether each key burdens a cluster's control plane, or each request is billed.
+func (t target) isCostly() bool { return t.parsed.Scheme == "kubernetes" || t.parsed.Scheme == "s3" }
 
 // isAdvisory reports whether the backend uses PostgreSQL advisory locks.
 func (t target) isAdvisory() bool {

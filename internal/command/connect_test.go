@@ -116,6 +116,17 @@ func TestServerRefusals(t *testing.T) {
 	run(t, "/unused", "show", "--url", server.URL).ends(69, "unavailable")
 }
 
+func TestS3NamesTheOtherBuild(t *testing.T) {
+	t.Parallel()
+	run(t, "/unused", "run", "--url", "s3://bucket/prefix", "--", "true").ends(64, installWithS3)
+	for _, page := range []string{"s3.md", "operating.md"} {
+		text, err := os.ReadFile("../../docs/" + page)
+		if err != nil || !strings.Contains(string(text), strings.TrimPrefix(installWithS3, "go install ")) {
+			t.Errorf("docs/%s does not say how to install it (%v)", page, err)
+		}
+	}
+}
+
 func TestBuildWithoutEtcd(t *testing.T) {
 	servertest.Long(t)
 	t.Parallel()

@@ -1,0 +1,128 @@
+package main
+
+import (
+	"encoding/json"
+	"io"
+	"log"
+	"net/http"
+	"net/http/httptest"
+	"net/http/httputil"
+	"net/url"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"strings"
+	"sync/atomic"
+	"testing"
+
+	"github.com/aws/aws-sdk-go-v2/config"
+	"github.com/aws/aws-sdk-go-v2/service/s3"
+
+	"github.com/locker/locker/internal/servertest"
+)
+
+// asCommand makes the test binary the command.
+const asCommand = "LOCKER_TEST_AS_COMMAND"
+
+func TestMain(m *testing.M) {
+	if os.Getenv(asCommand) != "" {
+		main()
+	}
+	if err := servertest.IsolateAWS(); err != nil {
+		log.Fatal(err)
+	}
+	m.Run()
+}
+
+// output runs a program, and ends the test unless it succeeds.
+func output(t *testing.T, env []string, program string, args ...string) string {
+	t.Helper()
+	cmd := exec.CommandContext(t.Context(), program, args...)
+	cmd.Env = append(os.Environ(), env...)
+	out, err := cmd.CombinedOutput()
+	if err != nil {
+		t.Fatalf("%s: %v\n%s", cmd, err, out)
+	}
+	return string(out)
+}
+
+func locker(t *testing.T, args ...string) string {
+	t.Helper()
+	return output(t, []string{asCommand + "=1", "CI=true"}, os.Args[0], args...)
+}
+
+func TestRun(t *testing.T) {
+	servertest.Long(t)
+	bucket := servertest.S3(t).URL
+	got := locker(t, "run", "--url", bucket, "--key", "deploy", "--", os.Args[0], "show", "--url", bucket, "--json")
+	var held []struct{ Key string }
+	if err := json.Unmarshal([]byte(got), &held); err != nil || len(held) != 1 || held[0].Key != "deploy" {
+		t.Errorf("the job printed %q, want its own lock", got)
+	}
+}
+
+func TestCheck(t *testing.T) {
+	servertest.Long(t)
+	server := servertest.S3(t)
+	var reads, writes atomic.Int32
+	proxy := &httputil.ReverseProxy{
+		Transport: &http.Transport{MaxIdleConnsPerHost: 256},
+		ErrorLog:  log.New(io.Discard, "", 0),
+		Rewrite: func(r *httputil.ProxyRequest) {
+			r.SetURL(&url.URL{Scheme: "http", Host: server.Addr})
+			r.Out.Host = r.In.Host // it is signed
+			if r.In.Method == http.MethodPut {
+				writes.Add(1)
+			} else {
+				reads.Add(1)
+			}
+		},
+	}
+	meter := httptest.NewServer(proxy)
+	defer meter.Close()
+
+	report := locker(t, "check", "--at-once", "12", "s3://test?endpoint="+meter.URL)
+	t.Logf("%d PUTs and %d other requests\n%s", writes.Load(), reads.Load(), report)
+	if writes.Load() > 1e6 {
+		t.Errorf("check sent %d PUTs", writes.Load())
+	}
+	cfg, err := config.LoadDefaultConfig(t.Context(), config.WithRegion("us-east-1"), config.WithBaseEndpoint("http://"+server.Addr))
+	servertest.Must(t, err)
+	left, err := s3.NewFromConfig(cfg).ListObjectsV2(t.Context(), &s3.ListObjectsV2Input{Bucket: new("test")})
+	servertest.Must(t, err)
+	if n := len(left.Contents); n != 1 {
+		t.Errorf("check left %d objects, want only the probe", n)
+	}
+}
+
+// go install refuses a module that replaces or excludes another, and builds with the core that go.mod names.
+func TestInstallable(t *testing.T) {
+	const core = "github.com/locker/locker"
+	var module struct {
+		Require          []struct{ Path, Version string }
+		Replace, Exclude []json.RawMessage
+	}
+	servertest.Must(t, json.Unmarshal([]byte(output(t, nil, "go", "mod", "edit", "-json")), &module))
+	if len(module.Replace)+len(module.Exclude) > 0 {
+		t.Fatal("go.mod has a replace or exclude directive: move it to go.work")
+	}
+
+	servertest.Long(t)
+	var commit string
+	for _, r := range module.Require {
+		if r.Path == core {
+			commit = r.Version[strings.LastIndex(r.Version, "-")+1:]
+		}
+	}
+	dir := t.TempDir()
+	archive, source, work := filepath.Join(dir, "core.tar"), filepath.Join(dir, "core"), filepath.Join(dir, "go.work")
+	if out, err := exec.CommandContext(t.Context(), "git", "-C", "../../..", "archive", "-o", archive, commit).CombinedOutput(); err != nil {
+		servertest.Skip(t, "history", string(out))
+	}
+	servertest.Must(t, os.Mkdir(source, 0o700))
+	output(t, nil, "tar", "-xf", archive, "-C", source)
+	env := []string{"GOWORK=" + work}
+	output(t, env, "go", "work", "init", "../..")
+	output(t, env, "go", "work", "edit", "-replace", core+"="+source)
+	output(t, env, "go", "build", "-race", "-buildvcs=false", "-o", os.DevNull, ".") // the tests have cached the race objects
+}

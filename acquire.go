@@ -164,7 +164,7 @@ func (c *Client) takeTurn(wait context.Context, key string, s *settings) (bool, 
 	if err == nil {
 		return turn, nil
 	}
-	switch holder := c.queue.holderOf(key); {
+	switch holder := c.queue.holderOf(key, anyLock); {
 	case holder == nil:
 		return false, err
 	case holder.renewalsFail():

@@ -31,15 +31,19 @@ type Holding struct {
 	Token           uint64
 	Since           time.Time     // time of the grant by the server's clock (the holder's on etcd); zero if unknown
 	Remaining       time.Duration // time until the lease expires unless renewed; 0 if unknown
-	Waiters         int           // number of waiters queued at the server; -1 if unknown
+	Waiters         int           // number of waiters at the server, and from a Client also its own; -1 if unknown
 	Readers         int           // number of readers that hold the key; 0 if the lock is exclusive
 }
 
 // Inspector is an optional interface for a [Locker] that can report who holds a key.
 // [Client.Inspect] uses it.
+//
+// Client also uses it to look for a free permit. But a type that embeds a backend and changes its
+// keys inherits an Inspect that reads the wrong ones. So Client tries every slot before it refuses a
+// call, unless the Inspector has the method InspectsFor of [BatchInspector] and that returns true.
 type Inspector interface {
 	// Inspect returns the holder of key. For a free key it returns a Holding with a zero Token and
-	// no error.
+	// no error. A key that [Request.Validate] rejects SHOULD NOT reach the server: it is free.
 	Inspect(ctx context.Context, key string) (Holding, error)
 }
 

@@ -35,8 +35,9 @@ type ExtendResult struct {
 // BatchInspector is an optional interface for an [Inspector] that can read many keys with one request.
 // [Client] uses it to find a free permit. Without it, Client calls Inspect for each slot.
 type BatchInspector interface {
-	// InspectsFor reports whether InspectTokens can replace the Inspect of i. It MUST be false unless
-	// i is the receiver: a type that embeds the backend may have an Inspect that changes the keys.
+	// InspectsFor reports whether the Inspect of i reads the keys that its Acquire locks, and whether
+	// InspectTokens can replace it. It MUST be false unless i is the receiver: a type that embeds the
+	// backend may change the keys.
 	InspectsFor(i Inspector) bool
 
 	// InspectTokens takes from 1 to [MaxPermits] keys. It MUST return, in the same order, the Token

@@ -20,6 +20,7 @@ type Client struct {
 	queue      queue      // goroutines that want the same key
 	leaders    queue      // calls of Lead for the same key
 	scans      scans      // inspections shared by calls that try for a permit once
+	misses     misses     // and the slots that those calls found held
 	semaphores semaphores // goroutines that want a permit of the same key
 	outage     lastOutage
 	renewer    *renewer
@@ -63,6 +64,7 @@ func New(l Locker, opts ...Option) (*Client, error) {
 		c.clock = own.Clock()
 	}
 	c.scans.next = make(map[string]*scan)
+	c.misses.byKey = make(map[string]*slotMisses)
 	c.semaphores.all = make(map[semaphoreID]*semaphore)
 	c.renewer = newRenewer(c)
 	c.cleanups = cleanups{work: &c.work, queues: make(map[cleanupClass]*cleanupQueue)}
@@ -94,6 +96,18 @@ func (c *Client) keep(l *Lock) error {
 	}
 	c.locks[l] = struct{}{}
 	c.work.Add(1)
+	return nil
+}
+
+// findLock returns the registered lock with a key and token, or nil.
+func (c *Client) findLock(key string, token uint64) *Lock {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	for l := range c.locks {
+		if l.Token() == token && l.Key() == key {
+			return l
+		}
+	}
 	return nil
 }
 

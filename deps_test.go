@@ -61,6 +61,8 @@ var importRules = map[string][]string{
 
 	"internal/faketime": {},
 
+	"internal/witness": {"."},
+
 	"internal/backend": {".", "internal/clock"},
 
 	"internal/backend/pgurl": {".", "internal/backend/", "github.com/jackc/pgx/v5"},
@@ -84,7 +86,7 @@ var importRules = map[string][]string{
 	},
 
 	"torture": {
-		".", "internal/clock", "internal/servertest", "conformance", "filebackend", "redisbackend", "etcdbackend", "pgbackend", "sqlbackend/",
+		".", "internal/clock", "internal/servertest", "internal/witness", "conformance", "filebackend", "redisbackend", "etcdbackend", "pgbackend", "sqlbackend/",
 		"kubebackend", "github.com/redis/go-redis/v9", "go.etcd.io/etcd/client/v3", "github.com/jackc/pgx/v5",
 	},
 

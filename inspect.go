@@ -12,14 +12,42 @@ import (
 // inspectTimeout limits one poll, so that a server that hangs is noticed.
 const inspectTimeout = 5 * time.Second
 
-// Inspect returns the current holder of key. The error matches [errors.ErrUnsupported] if the
-// backend is not an [Inspector]. For a semaphore, use [Client.InspectPermits].
-func (c *Client) Inspect(ctx context.Context, key string) (holding Holding, err error) {
+// Inspect returns the current holder of key. Its Waiters include the goroutines that wait in this
+// Client, of which the server sees only the first. An invalid key is reported as free, because nobody
+// can hold it. The error matches [errors.ErrUnsupported] if the backend is not an [Inspector]. For a
+// semaphore, use [Client.InspectPermits].
+func (c *Client) Inspect(ctx context.Context, key string) (Holding, error) {
+	holding, err := c.inspectServer(ctx, key)
+	if err != nil {
+		return holding, err
+	}
+	return c.addLocalWaiters(key, holding), nil
+}
+
+func (c *Client) inspectServer(ctx context.Context, key string) (holding Holding, err error) {
 	err = administer(ctx, c, "inspect", key, func(ctx context.Context, backend Inspector) (err error) {
+		if checkKey(key) != nil {
+			holding = Holding{Key: key}
+			return ctx.Err()
+		}
 		holding, err = backend.Inspect(ctx, key)
 		return err
 	})
 	return holding, err
+}
+
+// addLocalWaiters counts the goroutines of this Client that the server does not know to be waiting.
+func (c *Client) addLocalWaiters(key string, holding Holding) Holding {
+	queued, sent := c.queue.waiters(key)
+	campaigns, _ := c.leaders.waiters(key)
+	local := queued + campaigns + c.semaphores.waitersFor(key)
+	switch {
+	case holding.Waiters >= 0:
+		holding.Waiters += local
+	case local+sent > 0:
+		holding.Waiters = local + sent
+	}
+	return holding
 }
 
 // Watch yields the holder of key, and then each new holder. A follower can use it to find the leader,
@@ -32,7 +60,7 @@ func (c *Client) Inspect(ctx context.Context, key string) (holding Holding, err 
 // ctx is done, the Client is closed, an argument is invalid, or the backend is not an [Inspector].
 func (c *Client) Watch(ctx context.Context, key string, every time.Duration) iter.Seq2[Holding, error] {
 	return func(yield func(Holding, error) bool) {
-		err := Request{Key: key, ID: "id", TTL: MinTTL}.Validate()
+		err := checkKey(key)
 		if _, ok := As[Inspector](c.locker); !ok {
 			err = errors.ErrUnsupported
 		} else if every < 0 {
@@ -77,7 +105,7 @@ func (c *Client) List(ctx context.Context) iter.Seq2[Holding, error] {
 	return func(yield func(Holding, error) bool) {
 		err := administer(ctx, c, "list", "", func(ctx context.Context, backend Lister) error {
 			for holding, err := range backend.List(ctx) {
-				if err != nil || !yield(holding, nil) {
+				if err != nil || !yield(c.addLocalWaiters(holding.Key, holding), nil) {
 					return err
 				}
 			}
@@ -94,10 +122,20 @@ func (c *Client) List(ctx context.Context) iter.Seq2[Holding, error] {
 // the key. The error matches [errors.ErrUnsupported] if the backend is not a [Breaker].
 //
 // Any process can call Break, so one process can acquire a lock and pass [Lock.Key] and [Lock.Token] to
-// another that ends it. The holder sees a loss, possibly after the next holder has started.
+// another that ends it. The holder sees a loss, possibly after the next holder has started. If the
+// lock belongs to this Client, it has ended when Break returns nil.
 func (c *Client) Break(ctx context.Context, key string, token uint64) error {
 	return administer(ctx, c, "break", key, func(ctx context.Context, backend Breaker) error {
-		return backend.Break(ctx, Holding{Key: key, Token: token})
+		if err := checkKey(key); err != nil {
+			return &Error{Op: "break", Key: key, Err: fmt.Errorf("%w: %w", err, ErrLost)}
+		}
+		if err := backend.Break(ctx, Holding{Key: key, Token: token}); err != nil {
+			return err
+		}
+		if own := c.findLock(key, token); own != nil {
+			own.lostByBackend(ReasonTaken)
+		}
+		return nil
 	})
 }
 

@@ -4,10 +4,14 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"strings"
+	"sync"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/locker/locker"
+	"github.com/locker/locker/membackend"
 )
 
 func TestWatchFollowsTheHolder(t *testing.T) {
@@ -68,4 +72,119 @@ func TestOptionalInterfacesAreUnsupported(t *testing.T) {
 	for _, err := range errs {
 		matches(t, err, errors.ErrUnsupported)
 	}
+}
+
+// unnotified is a backend that does not report losses, as one that polls.
+type unnotified struct{ *membackend.Backend }
+
+func (b unnotified) Acquire(ctx context.Context, req locker.Request) (locker.Lease, error) {
+	req.Lost = nil
+	return b.Backend.Acquire(ctx, req)
+}
+
+func TestOwnBreakEndsTheLockAtOnce(t *testing.T) {
+	bubble(t, func(t *testing.T) {
+		c := newClient(t, unnotified{membackend.New()})
+		l := acquire(t, c)
+		matches(t, c.Break(t.Context(), "k", l.Token()+1), locker.ErrLost)
+		matches(t, l.Err(), nil)
+		matches(t, c.Break(t.Context(), "k", l.Token()), nil)
+		isLost(t, l.Err(), l, locker.ReasonTaken)
+		acquire(t, c, locker.WithNoWait())
+	})
+}
+
+func TestUnrenewedHolderDoesNotAnswerForTheServer(t *testing.T) {
+	type options = []locker.Option
+	for name, tc := range map[string]struct{ first, next options }{
+		"try":           {next: options{locker.WithNoWait()}},
+		"wait":          {next: options{locker.WithWait(time.Second)}},
+		"reader first":  {first: options{locker.WithShared()}, next: options{locker.WithNoWait()}},
+		"reader next":   {next: options{locker.WithShared(), locker.WithNoWait()}},
+		"try a permit":  {next: options{locker.WithPermits(2), locker.WithNoWait()}},
+		"await permits": {next: options{locker.WithPermits(2), locker.WithWait(time.Second)}},
+	} {
+		t.Run(name, func(t *testing.T) {
+			bubble(t, func(t *testing.T) {
+				store := membackend.NewStore()
+				c, operator := newClient(t, unnotified{store.Locker()}), newClient(t, store.Locker())
+				if _, err := c.Acquire(t.Context(), "k#slot1"); err != nil {
+					t.Fatal(err)
+				}
+				l := acquire(t, c, append(tc.first, locker.WithoutHeartbeat())...)
+				_, err := c.Acquire(t.Context(), "k", tc.next...)
+				matches(t, err, locker.ErrHeld)
+				matches(t, l.Err(), nil)
+
+				matches(t, operator.Break(t.Context(), "k", l.Token()), nil)
+				acquire(t, c, tc.next...)
+				isLost(t, l.Err(), l, locker.ReasonTaken)
+			})
+		})
+	}
+}
+
+// uncounted is a backend that does not know its waiters.
+type uncounted struct{ *membackend.Backend }
+
+func (b uncounted) Inspect(ctx context.Context, key string) (locker.Holding, error) {
+	h, err := b.Backend.Inspect(ctx, key)
+	h.Waiters = -1
+	return h, err
+}
+
+func TestInspectCountsLocalWaiters(t *testing.T) {
+	type call = func(context.Context, *locker.Client) error
+	permits := locker.WithPermits(2)
+	for name, wait := range map[string]call{
+		"plain":   func(ctx context.Context, c *locker.Client) error { return c.Do(ctx, "k", noWork) },
+		"readers": func(ctx context.Context, c *locker.Client) error { return c.Do(ctx, "k", noWork, locker.WithShared()) },
+		"leaders": func(ctx context.Context, c *locker.Client) error { return c.Lead(ctx, "k", noWork) },
+		"permits": func(ctx context.Context, c *locker.Client) error { return c.Do(ctx, "k", noWork, permits) },
+	} {
+		for _, remote := range []bool{false, true} {
+			for _, counts := range []bool{true, false} {
+				bubble(t, func(t *testing.T) {
+					store := membackend.NewStore()
+					c := newClient(t, store.Locker())
+					if !counts {
+						c = newClient(t, uncounted{store.Locker()})
+					}
+					holder := c
+					if remote {
+						holder = newClient(t, store.Locker())
+					}
+					acquire(t, holder, permits)
+					acquire(t, holder, permits)
+					ctx, cancel := context.WithCancel(t.Context())
+					var callers sync.WaitGroup
+					for range 3 {
+						callers.Go(func() { matches(t, wait(ctx, c), context.Canceled) })
+					}
+					time.Sleep(time.Second)
+					synctest.Wait()
+					h, err := c.Inspect(t.Context(), "k")
+					matches(t, err, nil)
+					equal(t, fmt.Sprintf("%s (remote holder %t, counted %t): waiters", name, remote, counts), h.Waiters, 3)
+					cancel()
+					callers.Wait()
+				})
+			}
+		}
+	}
+}
+
+func TestInvalidKeysDoNotReachTheBackend(t *testing.T) {
+	s := newSpy(t)
+	c := newClient(t, inspectable{s})
+	for _, key := range []string{"", "a\x00", "\xff", strings.Repeat("k", locker.MaxKeyLength+1)} {
+		h, err := c.Inspect(t.Context(), key)
+		matches(t, err, nil)
+		equal(t, "holding", h, locker.Holding{Key: key})
+		err = newClient(t, s.next).Break(t.Context(), key, 1)
+		if !errors.Is(err, locker.ErrLost) || !strings.Contains(err.Error(), "the key ") {
+			t.Errorf("Break(%.10q) = %v, want ErrLost with the cause", key, err)
+		}
+	}
+	equal(t, "inspections", len(s.seen("inspect")), 0)
 }

@@ -73,10 +73,14 @@ func (l *Lock) grant(lease Lease, before, now clock.Reading) error {
 	err := l.activate(lease, before, now)
 	term := l.term()
 	l.mu.Unlock()
-	if err == nil {
-		l.client.renewer.Add(l.ctx, &l.entry, l, term)
+	if err != nil {
+		return err
 	}
-	return err
+	l.client.renewer.Add(l.ctx, &l.entry, l, term)
+	for _, earlier := range l.client.queue.revokedBy(l) {
+		earlier.lostByBackend(ReasonTaken)
+	}
+	return nil
 }
 
 func (l *Lock) activate(lease Lease, before, now clock.Reading) error {
@@ -119,6 +123,9 @@ func (l *Lock) margin() time.Duration { return max(margin(l.lease.TTL), l.settin
 func (l *Lock) left(now clock.Reading) time.Duration {
 	return l.lease.TTL - l.margin() - now.Since(l.lease.Start, l.from)
 }
+
+// isRenewed reports whether the lock has a heartbeat, which would notice if it were revoked.
+func (l *Lock) isRenewed() bool { return !l.settings.noHeartbeat }
 
 // Key returns the lock's name. With [WithPermits] it is the key of the lock's slot.
 func (l *Lock) Key() string { return l.lease.Key }

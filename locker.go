@@ -237,15 +237,10 @@ const (
 // Validate returns an error if r is invalid. Every backend calls it at the start of Acquire, so
 // that an invalid request fails the same way everywhere and is never sent.
 func (r Request) Validate() error {
+	if err := checkKey(r.Key); err != nil {
+		return err
+	}
 	switch {
-	case r.Key == "":
-		return errors.New("the key is empty")
-	case len(r.Key) > MaxKeyLength:
-		return fmt.Errorf("the key has %d bytes: the limit is %d (hash long names)", len(r.Key), MaxKeyLength)
-	case !utf8.ValidString(r.Key):
-		return errors.New("the key is not valid UTF-8: encode binary names, for example as hex")
-	case strings.ContainsRune(r.Key, 0):
-		return errors.New("the key contains a NUL byte")
 	case !validID(r.ID):
 		return fmt.Errorf("invalid request ID %q: must be 1 to 36 bytes of printable ASCII without spaces", r.ID)
 	case r.TTL < MinTTL:
@@ -256,6 +251,20 @@ func (r Request) Validate() error {
 		return fmt.Errorf("the holder label has %d bytes: the limit is %d", len(r.Holder), MaxHolderLength)
 	case !utf8.ValidString(r.Holder):
 		return errors.New("the holder label is not valid UTF-8")
+	}
+	return nil
+}
+
+func checkKey(key string) error {
+	switch {
+	case key == "":
+		return errors.New("the key is empty")
+	case len(key) > MaxKeyLength:
+		return fmt.Errorf("the key has %d bytes: the limit is %d (hash long names)", len(key), MaxKeyLength)
+	case !utf8.ValidString(key):
+		return errors.New("the key is not valid UTF-8: encode binary names, for example as hex")
+	case strings.ContainsRune(key, 0):
+		return errors.New("the key contains a NUL byte")
 	}
 	return nil
 }

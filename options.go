@@ -164,7 +164,8 @@ func WithHeartbeat(every time.Duration) Option {
 }
 
 // WithoutHeartbeat disables automatic renewal. The lock expires after its TTL unless [Lock.Extend]
-// is called.
+// is called. The Client may not notice that such a lock was revoked, so its other calls for the key
+// ask the server.
 func WithoutHeartbeat() Option {
 	return option(func(s *settings) error { s.noHeartbeat = true; return nil })
 }

@@ -5,8 +5,8 @@ import (
 	"errors"
 	"fmt"
 	"math/rand/v2"
-	"slices"
 	"strconv"
+	"strings"
 	"sync"
 )
 
@@ -18,11 +18,13 @@ const MaxPermits = 64
 // Each holder locks one of n slots. Slot 0 is the key itself, and slot i is the key followed by
 // "#slot" and i. A call tries one slot, inspects the others, and takes a free one. The inspection is
 // one request to a [BatchInspector], or two concurrent rounds to an [Inspector]. On other backends the
-// call tries the slots one by one. Concurrent calls of one Client share their inspections.
+// call tries the slots one by one, as it also does before it believes an Inspector that may belong
+// to a wrapped backend. Concurrent calls of one Client share what they find.
 //
 // If all slots are held, a Client's callers wait in FIFO order. The first of them waits at the
 // server for one slot. The Client polls the others, every 250 ms for up to 8 permits and every
-// 2 seconds for 64. A permit that the same Client releases is reused at once.
+// 2 seconds for 64, and shortly before a wait ends. A permit that the same Client releases is reused
+// at once.
 //
 // Tokens increase per slot, not per semaphore: fence with [Lock.Key], which names the slot.
 // The server does not know n. If clients disagree, each uses its first n slots, and the largest n
@@ -57,17 +59,30 @@ func (c *Client) InspectPermits(ctx context.Context, key string, n int) ([]Holdi
 			return nil, seen.err
 		}
 		if seen.Token != 0 {
-			holders = append(holders, seen.Holding)
+			holders = append(holders, c.addLocalWaiters(slotKey(key, seen.slot), seen.Holding))
 		}
 	}
 	return holders, nil
 }
 
+const slotSuffix = "#slot"
+
 func slotKey(key string, slot int) string {
 	if slot <= 0 {
 		return key
 	}
-	return key + "#slot" + strconv.Itoa(slot)
+	return key + slotSuffix + strconv.Itoa(slot)
+}
+
+// splitSlotKey is the inverse of slotKey.
+func splitSlotKey(key string) (name string, slot int) {
+	if i := strings.LastIndex(key, slotSuffix); i >= 0 {
+		slot, err := strconv.Atoi(key[i+len(slotSuffix):])
+		if err == nil && slotKey(key[:i], slot) == key && slot < MaxPermits {
+			return key[:i], slot
+		}
+	}
+	return key, 0
 }
 
 // slotState is the result of inspecting a slot.
@@ -86,12 +101,22 @@ func (c *Client) inspectSlots(ctx context.Context, key string, slots []int) []sl
 	var calls sync.WaitGroup
 	for i, slot := range slots {
 		calls.Go(func() {
-			holding, err := c.Inspect(ctx, slotKey(key, slot))
+			holding, err := c.inspectServer(ctx, slotKey(key, slot))
 			states[i] = slotState{holding, slot, err}
 		})
 	}
 	calls.Wait()
 	return states
+}
+
+// doubtsInspector reports whether Inspect may read other keys than Acquire locks; see [Inspector].
+func (c *Client) doubtsInspector() bool {
+	inspector, ok := As[Inspector](c.locker)
+	if !ok {
+		return false
+	}
+	own, ok := inspector.(interface{ InspectsFor(Inspector) bool })
+	return !ok || !own.InspectsFor(inspector)
 }
 
 // inspectsInBatches reports whether readTokens takes one request.
@@ -124,13 +149,19 @@ func (c *Client) readTokens(ctx context.Context, key string, slots []int) []slot
 	return states
 }
 
-// otherSlots returns the slots that this Client does not hold. The order is random, to spread
-// callers over the slots.
+// otherSlots returns the slots that may be free, in the order in which to try them. The order is
+// random, to spread callers over the slots. Those that this Client holds without renewal come last.
 func (c *Client) otherSlots(key string, permits int) []int {
-	return slices.DeleteFunc(rand.Perm(permits), func(slot int) bool {
-		holder := c.queue.holderOf(slotKey(key, slot))
-		return holder != nil && holder.Err() == nil
-	})
+	var others, unrenewed []int
+	for _, slot := range rand.Perm(permits) {
+		switch own := c.queue.holderOf(slotKey(key, slot), anyLock); {
+		case own == nil || own.Err() != nil:
+			others = append(others, slot)
+		case !own.isRenewed():
+			unrenewed = append(unrenewed, slot)
+		}
+	}
+	return append(others, unrenewed...)
 }
 
 // rounds splits slots for readTokens. Where each slot costs a request, a small round comes first. It
@@ -141,26 +172,4 @@ func (c *Client) rounds(slots []int) [][]int {
 		return [][]int{slots}
 	}
 	return [][]int{slots[:sample], slots[sample:]}
-}
-
-// tryPermit is like attempt for any one of the key's slots, with s.noWait set.
-func (c *Client) tryPermit(ctx, wait context.Context, key string, s *settings) (*Lock, error) {
-	slots := c.otherSlots(key, s.permits)
-	if len(slots) == 0 {
-		return nil, &HeldError{Key: key}
-	}
-	if l, err := c.attempt(ctx, wait, key, slots[0], s); !errors.Is(err, ErrHeld) {
-		return l, err
-	}
-	for _, round := range c.rounds(slots[1:]) {
-		for _, seen := range c.scanSlots(ctx, wait, key, round) {
-			if !seen.mayBeFree() {
-				continue
-			}
-			if l, err := c.attempt(ctx, wait, key, seen.slot, s); !errors.Is(err, ErrHeld) {
-				return l, err
-			}
-		}
-	}
-	return nil, &HeldError{Key: key}
 }

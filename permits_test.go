@@ -49,6 +49,11 @@ func (s inspectable) Inspect(ctx context.Context, key string) (h locker.Holding,
 	return h, err
 }
 
+// trusted is an inspectable spy that vouches for its own inspections.
+type trusted struct{ inspectable }
+
+func (s trusted) InspectsFor(i locker.Inspector) bool { return i == locker.Inspector(s) }
+
 // batchInspectable is a spy that is also a BatchInspector.
 type batchInspectable struct{ inspectable }
 
@@ -286,7 +291,8 @@ func TestQueuedPermitWaiterReportsHeld(t *testing.T) {
 
 func TestPermitGrantedDuringAnOfferIsKept(t *testing.T) {
 	bubble(t, func(t *testing.T) {
-		s, c, held := fullSemaphore(t, 2)
+		s, _, held := fullSemaphore(t, 2)
+		c := newClient(t, trusted{inspectable{s}}, locker.WithPermits(2))
 		var caller sync.WaitGroup
 		var got *locker.Lock
 		caller.Go(func() { got = acquire(t, c, locker.WithWait(time.Minute)) })
@@ -343,13 +349,15 @@ func TestNoWaitCallersShareScans(t *testing.T) {
 		}
 		callers.Wait()
 		atMost(t, "inspections", len(s.seen("inspect")), 4*64)
+		atMost(t, "attempts, with those that confirm the inspections", len(s.seen("acquire")), 200+64)
 	})
 }
 
 func TestNoWaitIgnoresAnEarlierScan(t *testing.T) {
 	for slot := range 8 {
 		bubble(t, func(t *testing.T) {
-			s, c, held := fullSemaphore(t, 8)
+			s, _, held := fullSemaphore(t, 8)
+			c := newClient(t, trusted{inspectable{s}}, locker.WithPermits(8))
 			s.on("inspect", always(travels(0, time.Second)))
 			earlier := background(func() error { return c.Do(t.Context(), "k", noWork, locker.WithNoWait()) })
 			s.at(time.Second / 2)
@@ -358,4 +366,59 @@ func TestNoWaitIgnoresAnEarlierScan(t *testing.T) {
 			matches(t, <-earlier, locker.ErrHeld)
 		})
 	}
+}
+
+func TestPermitWaitLooksBeforeItEnds(t *testing.T) {
+	const rtt = 2 * time.Millisecond
+	for name, wrap := range map[string]func(*spy) locker.Locker{
+		"no inspector": func(s *spy) locker.Locker { return s },
+		"doubted":      func(s *spy) locker.Locker { return inspectable{s} },
+		"trusted":      func(s *spy) locker.Locker { return trusted{inspectable{s}} },
+		"batches":      func(s *spy) locker.Locker { return batchInspectable{inspectable{s}} },
+	} {
+		t.Run(name, func(t *testing.T) {
+			for _, wait := range []time.Duration{400 * time.Millisecond, time.Second, 10 * time.Second} {
+				bubble(t, func(t *testing.T) {
+					s, _, held := fullSemaphore(t, 32)
+					s.on("acquire", always(travels(rtt/2, rtt/2)))
+					s.on("inspect", always(travels(rtt/2, rtt/2)))
+					releaseAfter(t, held[7], wait-150*time.Millisecond)
+					c := newClient(t, wrap(s), locker.WithPermits(32))
+					matches(t, c.Do(t.Context(), "k", noWork, locker.WithWait(wait)), nil)
+				})
+			}
+		})
+	}
+}
+
+func TestWaitsThatEndTogetherShareTheirLastLook(t *testing.T) {
+	bubble(t, func(t *testing.T) {
+		s, _, _ := fullSemaphore(t, 64)
+		c := newClient(t, batchInspectable{inspectable{s}}, locker.WithPermits(64))
+		var callers sync.WaitGroup
+		for i := range 1000 {
+			wait := locker.WithWait(time.Second + time.Duration(i)*time.Millisecond)
+			callers.Go(func() { matches(t, c.Do(t.Context(), "k", noWork, wait), locker.ErrHeld) })
+		}
+		callers.Wait()
+		atMost(t, "inspections for 1,000 waits that end within a second", len(s.seen("inspect")), 45)
+	})
+}
+
+func TestWrongInspectionRefusesNoPermit(t *testing.T) {
+	bubble(t, func(t *testing.T) {
+		connect, permits := prefixed(t), locker.WithPermits(16)
+		rival, c := newClient(t, connect(), permits), newClient(t, connect(), permits)
+		for range 15 {
+			if _, err := rival.Acquire(t.Context(), "permits"); err != nil {
+				t.Fatal(err)
+			}
+		}
+		for range 10 {
+			start := time.Now()
+			matches(t, c.Do(t.Context(), "permits", noWork, locker.WithNoWait()), nil)
+			matches(t, c.Do(t.Context(), "permits", noWork), nil)
+			atMost(t, "time", time.Since(start), 10*time.Millisecond)
+		}
+	})
 }

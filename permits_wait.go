@@ -27,6 +27,7 @@ func (c *Client) awaitPermit(ctx, wait context.Context, key string, s *settings)
 		}
 		return l, err
 	}
+	deadline, needsLastLook := wait.Deadline()
 	for wait.Err() == nil {
 		offer, target := sem.next(ctx, w, queued.slot)
 		if offer == noSlot && target != queued.slot {
@@ -43,12 +44,19 @@ func (c *Client) awaitPermit(ctx, wait context.Context, key string, s *settings)
 			if l, err := c.attempt(ctx, wait, key, offer, &try); !errors.Is(err, ErrHeld) {
 				return end(l, err)
 			}
-			sem.missed(w)
+			sem.missed(w, time.Since(start))
 			continue
+		}
+		var lastLook <-chan time.Time
+		if needsLastLook {
+			lastLook = time.NewTimer(sem.untilLastLook(deadline)).C
 		}
 		select {
 		case r := <-queued.result:
 			return end(r.lock, r.err)
+		case <-lastLook:
+			needsLastLook = false
+			sem.lookNow()
 		case <-w.wake:
 		case <-wait.Done():
 		}

@@ -12,6 +12,9 @@ import (
 // An exclusive request has the only turn, and keeps it until its lock ends. Readers have turns
 // together, and only until they are granted. The writer behind them then waits at the server, where
 // it also stops the readers of other processes.
+//
+// A lock that nothing renews also gives up its turn when it is granted. The Client would not notice
+// if it were revoked, so only the server can tell the next request whether the key is still held.
 type queue struct {
 	mu    sync.Mutex
 	lines map[string]*line // only keys that are requested or held
@@ -20,12 +23,14 @@ type queue struct {
 // maxReaderTurns is the most readers of one key that wait at the server.
 const maxReaderTurns = 16
 
+// line is the queue of one key.
 type line struct {
 	waiting list.List          // of *place
 	turns   int                // how many are taken
 	shared  bool               // readers have them
-	holder  *Lock              // the exclusive lock that has the turn; nil until it is granted
-	readers map[*Lock]struct{} // those that have been granted
+	holder  *Lock              // the lock that has kept its turn; nil until one is granted
+	others  map[*Lock]struct{} // the locks that gave up their turn when they were granted
+	writers int                // how many of those are exclusive
 }
 
 type place struct {
@@ -44,15 +49,20 @@ func (l *line) enter(shared bool) bool {
 	return true
 }
 
-// anyHolder returns a lock of this Client that holds the key, or nil.
-func (l *line) anyHolder() *Lock {
-	if l.holder == nil {
-		for reader := range l.readers {
-			return reader
+// findHolder returns a lock of this Client that holds the key and matches, or nil.
+func (l *line) findHolder(match func(*Lock) bool) *Lock {
+	if l.holder != nil && match(l.holder) {
+		return l.holder
+	}
+	for other := range l.others {
+		if match(other) {
+			return other
 		}
 	}
-	return l.holder
+	return nil
 }
+
+func anyLock(*Lock) bool { return true }
 
 // take waits for a turn or until ctx is done. After disperse it returns false and no error, and the
 // caller proceeds without a turn.
@@ -93,7 +103,8 @@ func (q *queue) try(key string, shared bool) (taken bool, holder *Lock) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	l := q.line(key)
-	if holder = l.anyHolder(); holder != nil && (!shared || l.turns > 0 && !l.shared) {
+	writerHasTurn := l.turns > 0 && !l.shared
+	if holder = l.findHolder((*Lock).isRenewed); holder != nil && (!shared || writerHasTurn) {
 		return false, holder
 	}
 	return l.waiting.Len() == 0 && l.enter(shared), nil
@@ -117,14 +128,17 @@ func (q *queue) hold(lock *Lock) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	l := q.lines[lock.Key()]
-	if !lock.Shared() {
+	if !lock.Shared() && lock.isRenewed() {
 		l.holder = lock
 		return
 	}
-	if l.readers == nil {
-		l.readers = make(map[*Lock]struct{})
+	if l.others == nil {
+		l.others = make(map[*Lock]struct{})
 	}
-	l.readers[lock] = struct{}{}
+	l.others[lock] = struct{}{}
+	if !lock.Shared() {
+		l.writers++
+	}
 	l.turns--
 	q.advance(lock.Key(), l)
 }
@@ -134,29 +148,63 @@ func (q *queue) leave(lock *Lock) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	l := q.lines[lock.Key()]
-	if lock.Shared() {
-		delete(l.readers, lock)
-	} else {
+	switch {
+	case l.holder == lock:
 		l.holder, l.turns = nil, 0
+	case !lock.Shared():
+		l.writers--
 	}
+	delete(l.others, lock)
 	q.advance(lock.Key(), l)
 }
 
-// holderOf returns a lock of this Client that holds the key, or nil.
-func (q *queue) holderOf(key string) *Lock {
+// holderOf returns a lock of this Client that holds the key and matches, or nil.
+func (q *queue) holderOf(key string, match func(*Lock) bool) *Lock {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	if l, ok := q.lines[key]; ok {
-		return l.anyHolder()
+		return l.findHolder(match)
 	}
 	return nil
 }
 
-// inUse reports whether this Client holds or has requested the key.
+// revokedBy returns the unrenewed locks that the server must have freed before it granted lock.
+func (q *queue) revokedBy(lock *Lock) (revoked []*Lock) {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	l, ok := q.lines[lock.Key()]
+	if !ok || lock.Shared() && l.writers == 0 {
+		return nil
+	}
+	for other := range l.others {
+		conflicts := !lock.Shared() || !other.Shared()
+		if conflicts && !other.isRenewed() && other.Token() < lock.Token() {
+			revoked = append(revoked, other)
+		}
+	}
+	return revoked
+}
+
+// inUse reports whether this Client has requested the key, or holds it and renews the lock.
 func (q *queue) inUse(key string) bool {
 	q.mu.Lock()
 	defer q.mu.Unlock()
-	return q.lines[key] != nil
+	l, ok := q.lines[key]
+	return ok && (l.turns > 0 || l.findHolder((*Lock).isRenewed) != nil)
+}
+
+// waiters returns how many goroutines wait for a turn, and how many have one and await the server.
+func (q *queue) waiters(key string) (queued, sent int) {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	l, ok := q.lines[key]
+	switch {
+	case !ok:
+		return 0, 0
+	case l.holder != nil:
+		return l.waiting.Len(), 0
+	}
+	return l.waiting.Len(), l.turns
 }
 
 // pass gives up a turn that has no lock.
@@ -188,7 +236,7 @@ func (q *queue) advance(key string, l *line) {
 		p.turn = true
 		close(p.called)
 	}
-	if l.turns == 0 && len(l.readers) == 0 {
+	if l.turns == 0 && len(l.others) == 0 {
 		delete(q.lines, key)
 	}
 }

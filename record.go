@@ -31,7 +31,7 @@ func (r Record) Validate() error {
 	case len(r.Value) > MaxRecordSize:
 		return fmt.Errorf("the record has %d bytes: the limit is %d", len(r.Value), MaxRecordSize)
 	}
-	return Request{Key: r.Key, ID: "id", TTL: MinTTL}.Validate()
+	return checkKey(r.Key)
 }
 
 // RecordStore is an optional interface for a [Locker] that can keep one [Record] for each key. Find it

@@ -32,13 +32,20 @@ type semaphore struct {
 	mu     *sync.Mutex
 
 	waiters list.List // of *permitWaiter
-	free    []int     // slots to offer; at first all, as a guess
+	free    []int     // slots to offer, from the end; at first all, as a guess
 	heldAt  time.Time // when a slot was last found held
+
+	// unconfirmed holds slots that only a doubtful Inspector says are held. The first waiter tries
+	// them all. If they were offered to several waiters, a later one could get the only free slot.
+	unconfirmed []int
 
 	dispersedAt time.Time
 
 	stopPolling context.CancelFunc // nil until a waiter has run out of offers
 	demand      chan struct{}      // a waiter may have no offer
+	pollNow     chan struct{}      // a wait is about to end
+	lookedAt    time.Time          // when the latest poll began that is sure to find a free slot
+	roundTrip   time.Duration      // how long the latest inspection or failed attempt took
 	tokens      []uint64           // of each slot at its last poll; nil before the first has finished
 
 	// The first waiter queues at the server for the target. If that slot keeps its holder while
@@ -71,8 +78,11 @@ func (c *Client) joinSemaphore(key string, permits int) (*semaphore, *permitWait
 	id := semaphoreID{key, permits}
 	sem := c.semaphores.all[id]
 	if sem == nil {
-		sem = &semaphore{semaphoreID: id, client: c, mu: &c.semaphores.mu, free: rand.Perm(permits), target: noSlot}
-		sem.demand = make(chan struct{}, 1)
+		sem = &semaphore{
+			semaphoreID: id, client: c, mu: &c.semaphores.mu, target: noSlot,
+			free: c.otherSlots(key, permits), demand: make(chan struct{}, 1), pollNow: make(chan struct{}, 1),
+		}
+		slices.Reverse(sem.free)
 		c.semaphores.all[id] = sem
 	}
 	w := &permitWaiter{offer: noSlot, wake: make(chan struct{}, 1)}
@@ -105,6 +115,27 @@ func (s *semaphores) released(l *Lock) {
 	if sem := s.all[semaphoreID{l.key, l.settings.permits}]; sem != nil {
 		sem.offer(l.slot)
 	}
+}
+
+// waitersFor returns how many callers wait in this Client for a permit that key's slot would give them.
+func (s *semaphores) waitersFor(key string) (n int) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if len(s.all) == 0 {
+		return 0
+	}
+	name, slot := splitSlotKey(key)
+	for permits := slot + 1; permits <= MaxPermits; permits++ {
+		sem := s.all[semaphoreID{name, permits}]
+		if sem == nil {
+			continue
+		}
+		n += sem.waiters.Len()
+		if sem.target == slot {
+			n-- // the first waiter has a request for this slot, and is counted with it
+		}
+	}
+	return n
 }
 
 // offer adds slots to the free ones, and hands those out. The caller holds sem.mu.
@@ -140,10 +171,14 @@ func (sem *semaphore) wakeFirst() {
 func (sem *semaphore) next(ctx context.Context, w *permitWaiter, requested int) (offer, target int) {
 	sem.mu.Lock()
 	defer sem.mu.Unlock()
+	first := w.element == sem.waiters.Front()
+	if w.offer == noSlot && first {
+		w.offer = sem.nextUnconfirmed()
+	}
 	if w.offer == noSlot {
 		notify(sem.demand)
 	}
-	if w.offer != noSlot || w.element != sem.waiters.Front() {
+	if w.offer != noSlot || !first {
 		return w.offer, noSlot
 	}
 	if sem.stopPolling == nil {
@@ -153,7 +188,7 @@ func (sem *semaphore) next(ctx context.Context, w *permitWaiter, requested int) 
 	if requested != noSlot && requested == sem.target {
 		return noSlot, requested // a holder in this Client may be the grant of that request
 	}
-	if sem.tokens != nil && (sem.target == noSlot || sem.client.queue.holderOf(slotKey(sem.key, sem.target)) != nil) {
+	if sem.tokens != nil && (sem.target == noSlot || sem.ownHolder(sem.target) != nil) {
 		sem.target, sem.handoffs, sem.patience = noSlot, make([]int, sem.permits), 2
 		if others := sem.client.otherSlots(sem.key, sem.permits); len(others) > 0 {
 			sem.target = others[0]
@@ -162,11 +197,28 @@ func (sem *semaphore) next(ctx context.Context, w *permitWaiter, requested int) 
 	return noSlot, sem.target
 }
 
-// missed records that the slot offered to w was held.
-func (sem *semaphore) missed(w *permitWaiter) {
+// nextUnconfirmed removes and returns a slot to confirm, or noSlot. The caller holds sem.mu.
+func (sem *semaphore) nextUnconfirmed() int {
+	for len(sem.unconfirmed) > 0 {
+		slot := sem.unconfirmed[0]
+		sem.unconfirmed = sem.unconfirmed[1:]
+		if !sem.client.queue.inUse(slotKey(sem.key, slot)) {
+			return slot
+		}
+	}
+	return noSlot
+}
+
+// ownHolder returns the lock of this Client that holds a slot and is renewed, or nil.
+func (sem *semaphore) ownHolder(slot int) *Lock {
+	return sem.client.queue.holderOf(slotKey(sem.key, slot), (*Lock).isRenewed)
+}
+
+// missed records that the slot offered to w was held, and how long it took to find out.
+func (sem *semaphore) missed(w *permitWaiter, took time.Duration) {
 	sem.mu.Lock()
 	defer sem.mu.Unlock()
-	w.offer, sem.heldAt = noSlot, time.Now()
+	w.offer, sem.heldAt, sem.roundTrip = noSlot, time.Now(), took
 	if sem.stopPolling == nil {
 		sem.free = nil // a poll is quicker than more guesses
 	}

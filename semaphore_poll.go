@@ -4,6 +4,8 @@ import (
 	"context"
 	"math/rand/v2"
 	"time"
+
+	"github.com/locker/locker/internal/polling"
 )
 
 // A full semaphore is polled at about 40 slots a second, however many callers wait.
@@ -20,26 +22,89 @@ func (sem *semaphore) pollInterval() time.Duration {
 	return interval
 }
 
-// poll looks for free slots until ctx is done.
+// lastLookLead is how long before its end a wait looks for a free slot once more, besides the time
+// that the requests take. It allows for a late timer and a slow reply.
+const lastLookLead = 50 * time.Millisecond
+
+// untilLastLook returns how soon a waiter has to call lookNow to get a free slot by its deadline.
+func (sem *semaphore) untilLastLook(deadline time.Time) time.Duration {
+	roundTrips := 3 // two rounds of inspections, and an attempt
+	if _, inspects := As[Inspector](sem.client.locker); !inspects || sem.client.doubtsInspector() {
+		roundTrips += sem.permits
+	}
+	sem.mu.Lock()
+	defer sem.mu.Unlock()
+	return time.Until(deadline) - lastLookLead - time.Duration(roundTrips)*sem.roundTrip
+}
+
+// lookNow brings the next poll forward. Waits that end at about the same time share one.
+func (sem *semaphore) lookNow() {
+	sem.mu.Lock()
+	defer sem.mu.Unlock()
+	if time.Since(sem.lookedAt) > lastLookLead/2 {
+		notify(sem.pollNow)
+	}
+}
+
+// confirmDelay is how soon all slots are tried after a doubtful first inspection, because a permit
+// may have been free all along. It lets the first waiter take its place at the server before that.
+const confirmDelay = 5 * time.Millisecond
+
+// poll looks for free slots until ctx is done. If the Inspector is in doubt, every other poll has the
+// first waiter try all slots instead, and the last look of a wait does both.
 func (sem *semaphore) poll(ctx context.Context) {
-	interval := sem.pollInterval()
-	for delay := interval / 4; ; delay = min(2*delay, interval) {
-		rest := sem.pollRounds(ctx, sem.client.rounds(sem.client.otherSlots(sem.key, sem.permits)))
-		// A poll that stopped early resumes when the offers run out. It does not start over, so
-		// each slot is inspected at most once per delay.
-		timer := time.NewTimer(delay - rand.N(delay/4))
-		for due := false; !due; {
-			select {
-			case <-sem.demand:
-				if len(rest) > 0 && !sem.served() {
-					rest = sem.pollRounds(ctx, rest)
-				}
-			case <-timer.C:
-				due = true
-			case <-ctx.Done():
-				timer.Stop()
-				return
+	interval, doubts := sem.pollInterval(), sem.client.doubtsInspector()
+	delay, urgent := interval/4, false
+	for n := 0; ctx.Err() == nil; n++ {
+		confirms := doubts && (urgent || n%2 == 1)
+		if confirms || !doubts {
+			sem.noteLook()
+		}
+		slots := sem.client.otherSlots(sem.key, sem.permits)
+		var rest [][]int
+		switch {
+		case n == 0 || urgent:
+			rest = sem.pollRounds(ctx, sem.client.rounds(slots))
+		case !confirms:
+			rest = sem.pollRounds(polling.Mark(ctx), sem.client.rounds(slots))
+		}
+		if confirms {
+			sem.confirm(slots)
+		}
+		pause := delay - rand.N(delay/4)
+		if n == 0 && doubts && !sem.served() {
+			pause = confirmDelay
+		}
+		urgent = sem.awaitNextPoll(ctx, pause, rest)
+		delay = min(2*delay, interval)
+	}
+}
+
+func (sem *semaphore) noteLook() {
+	sem.mu.Lock()
+	defer sem.mu.Unlock()
+	sem.lookedAt = time.Now()
+}
+
+// awaitNextPoll waits for pause, and reports whether lookNow cut it short.
+//
+// A poll that stopped early resumes with its remaining rounds when the offers run out. It does not
+// start over, so each slot is inspected at most once per pause.
+func (sem *semaphore) awaitNextPoll(ctx context.Context, pause time.Duration, rest [][]int) (urgent bool) {
+	timer := time.NewTimer(pause)
+	defer timer.Stop()
+	for {
+		select {
+		case <-sem.demand:
+			if len(rest) > 0 && !sem.served() {
+				rest = sem.pollRounds(ctx, rest)
 			}
+		case <-sem.pollNow:
+			return true
+		case <-timer.C:
+			return false
+		case <-ctx.Done():
+			return false
 		}
 	}
 }
@@ -48,10 +113,10 @@ func (sem *semaphore) poll(ctx context.Context) {
 func (sem *semaphore) pollRounds(ctx context.Context, rounds [][]int) [][]int {
 	var states []slotState
 	for ; len(rounds) > 0 && !sem.served(); rounds = rounds[1:] {
-		call := within(ctx, nil, inspectTimeout)
+		call, start := within(ctx, nil, inspectTimeout), time.Now()
 		seen := sem.client.readTokens(call, sem.key, rounds[0])
 		call.end()
-		sem.offerFree(seen)
+		sem.offerFree(seen, time.Since(start))
 		states = append(states, seen...)
 	}
 	sem.finishPoll(states)
@@ -70,14 +135,23 @@ func (sem *semaphore) served() bool {
 	return true
 }
 
-func (sem *semaphore) offerFree(states []slotState) {
+// confirm has the first waiter try slots that inspections say are held.
+func (sem *semaphore) confirm(slots []int) {
+	sem.mu.Lock()
+	defer sem.mu.Unlock()
+	sem.unconfirmed = slots
+	sem.wakeFirst()
+}
+
+// offerFree applies the result of an inspection that took the given time.
+func (sem *semaphore) offerFree(states []slotState, took time.Duration) {
 	sem.mu.Lock()
 	defer sem.mu.Unlock()
 	for _, seen := range states {
 		if seen.mayBeFree() {
 			sem.offer(seen.slot)
 		} else {
-			sem.heldAt = time.Now()
+			sem.heldAt, sem.roundTrip = time.Now(), took
 		}
 	}
 }
@@ -91,7 +165,7 @@ func (sem *semaphore) finishPoll(states []slotState) {
 		sem.tokens, sem.handoffs = make([]uint64, sem.permits), make([]int, sem.permits)
 	}
 	for slot := range sem.permits {
-		if own := sem.client.queue.holderOf(slotKey(sem.key, slot)); own != nil && !own.renewalsFail() {
+		if own := sem.ownHolder(slot); own != nil && !own.renewalsFail() {
 			sem.heldAt = time.Now()
 		}
 	}

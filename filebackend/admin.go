@@ -7,11 +7,16 @@ import (
 	"time"
 
 	"github.com/locker/locker"
+	"github.com/locker/locker/internal/backend"
 )
 
 // Inspect implements [locker.Inspector].
 func (b *Backend) Inspect(ctx context.Context, key string) (h locker.Holding, err error) {
 	err = b.call(ctx, "inspect", key, func(ctx context.Context) error {
+		if backend.CheckKey(key) != nil {
+			h = locker.Holding{Key: key}
+			return nil //nolint:nilerr // nobody can hold an invalid key
+		}
 		s, err := b.dir.read(ctx, key)
 		if err == nil {
 			h = b.holding(s)
@@ -20,6 +25,9 @@ func (b *Backend) Inspect(ctx context.Context, key string) (h locker.Holding, er
 	})
 	return h, err
 }
+
+// InspectsFor lets a Client trust Inspect; see [locker.Inspector].
+func (b *Backend) InspectsFor(i locker.Inspector) bool { return i == locker.Inspector(b) }
 
 func (b *Backend) holding(s *state) locker.Holding {
 	h := locker.Holding{Key: s.Key}
@@ -43,6 +51,9 @@ func (b *Backend) holding(s *state) locker.Holding {
 // Break implements [locker.Breaker]. A running holder is notified at once.
 func (b *Backend) Break(ctx context.Context, held locker.Holding) error {
 	return b.call(ctx, "break", held.Key, func(ctx context.Context) error {
+		if err := backend.CheckBreak(held); err != nil {
+			return err
+		}
 		if s, err := b.dir.read(ctx, held.Key); err == nil && s.Holder == nil {
 			return locker.ErrLost // an update would create the directory
 		}

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/locker/locker"
+	"github.com/locker/locker/internal/backend"
 )
 
 // Inspect implements [locker.Inspector].
@@ -19,6 +20,9 @@ func (b *Backend) Inspect(ctx context.Context, key string) (locker.Holding, erro
 	defer b.store.mu.Unlock()
 	return b.store.holding(key), nil
 }
+
+// InspectsFor lets a Client trust Inspect; see [locker.Inspector].
+func (b *Backend) InspectsFor(i locker.Inspector) bool { return i == locker.Inspector(b) }
 
 // List implements [locker.Lister].
 func (b *Backend) List(ctx context.Context) iter.Seq2[locker.Holding, error] {
@@ -37,7 +41,7 @@ func (b *Backend) List(ctx context.Context) iter.Seq2[locker.Holding, error] {
 
 // Break implements [locker.Breaker].
 func (b *Backend) Break(ctx context.Context, held locker.Holding) error {
-	if err := b.ready(ctx); err != nil {
+	if err := cmp.Or(b.ready(ctx), backend.CheckBreak(held)); err != nil {
 		return failed("break", held.Key, err)
 	}
 	if held.Token == 0 || !b.store.evict(held.Key, held.Token) {

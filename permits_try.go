@@ -1,0 +1,110 @@
+package locker
+
+import (
+	"context"
+	"errors"
+	"sync"
+)
+
+// tryPermit is like attempt for any one of the key's slots, with s.noWait set.
+func (c *Client) tryPermit(ctx, wait context.Context, key string, s *settings) (*Lock, error) {
+	slots := c.otherSlots(key, s.permits)
+	if len(slots) == 0 {
+		return nil, &HeldError{Key: key}
+	}
+	misses, began := c.misses.join(key)
+	defer c.misses.leave(key)
+	try := func(slot int) (*Lock, error) {
+		sent := misses.tick()
+		l, err := c.attempt(ctx, wait, key, slot, s)
+		if errors.Is(err, ErrHeld) {
+			misses.record(slot, sent)
+		}
+		return l, err
+	}
+
+	if l, err := try(slots[0]); !errors.Is(err, ErrHeld) {
+		return l, err
+	}
+	for _, round := range c.rounds(slots[1:]) {
+		for _, seen := range c.scanSlots(ctx, wait, key, round) {
+			if !seen.mayBeFree() {
+				continue
+			}
+			if l, err := try(seen.slot); !errors.Is(err, ErrHeld) {
+				return l, err
+			}
+		}
+	}
+	if !c.doubtsInspector() {
+		return nil, &HeldError{Key: key}
+	}
+	for _, slot := range slots {
+		if misses.since(slot, began) {
+			continue
+		}
+		if l, err := try(slot); !errors.Is(err, ErrHeld) {
+			return l, err
+		}
+	}
+	return nil, &HeldError{Key: key}
+}
+
+// misses lets concurrent calls of tryPermit share the attempts that found a slot held, so that they
+// do not each try every slot.
+type misses struct {
+	mu    sync.Mutex
+	byKey map[string]*slotMisses // only keys that have a caller
+}
+
+// slotMisses holds the misses of one key. It orders calls and attempts by ticks, because a clock can
+// give them the same time.
+type slotMisses struct {
+	callers int // guarded by misses.mu
+
+	mu     sync.Mutex
+	ticks  uint64
+	latest [MaxPermits]uint64 // the tick at which each slot's latest miss was sent
+}
+
+// join adds a caller, which must call leave. It returns the tick at which the call began.
+func (m *misses) join(key string) (*slotMisses, uint64) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	if m.byKey[key] == nil {
+		m.byKey[key] = new(slotMisses)
+	}
+	slots := m.byKey[key]
+	slots.callers++
+	return slots, slots.tick()
+}
+
+func (m *misses) leave(key string) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	slots := m.byKey[key]
+	slots.callers--
+	if slots.callers == 0 {
+		delete(m.byKey, key)
+	}
+}
+
+func (m *slotMisses) tick() uint64 {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	m.ticks++
+	return m.ticks
+}
+
+func (m *slotMisses) record(slot int, sent uint64) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	m.latest[slot] = max(m.latest[slot], sent)
+}
+
+// since reports whether an attempt that was sent after the given tick found the slot held.
+func (m *slotMisses) since(slot int, tick uint64) bool {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	return m.latest[slot] > tick
+}

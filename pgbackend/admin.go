@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/locker/locker"
+	"github.com/locker/locker/internal/backend"
 	"github.com/locker/locker/pgbackend/internal/query"
 )
 
@@ -98,6 +99,9 @@ type view struct {
 
 // inspect reads the lock table, repeatedly if it catches the key between two holders.
 func (b *Backend) inspect(ctx context.Context, key string) (view, error) {
+	if backend.CheckKey(key) != nil {
+		return view{holding: locker.Holding{Key: key}}, nil //nolint:nilerr // nobody can hold an invalid key
+	}
 	const tries = 15 // in about 0.1 s
 	ids := query.KeyOf(b.opts.Prefix, key)
 	for try := 1; ; try++ {
@@ -208,6 +212,9 @@ func (l lockRow) session() Session {
 // frees all of that session's locks and requires the holder's role or pg_signal_backend.
 func (b *Backend) Break(ctx context.Context, held locker.Holding) error {
 	return b.call(ctx, "break", held.Key, func(ctx context.Context) error {
+		if err := backend.CheckBreak(held); err != nil {
+			return err
+		}
 		v, err := b.inspect(ctx, held.Key)
 		if err != nil {
 			return err

@@ -51,13 +51,15 @@ type Backend struct {
 	finished  backend.Finished
 	closeOnce sync.Once
 
-	mu        sync.Mutex              // also guards request and grant
-	requests  map[string]*request     // by ID, until nothing of them is left on the server
-	grants    map[int64][]*grant      // by lock ID, oldest first
-	joined    int                     // the number of grants with grant.joined
-	rounds    map[int64]*readersRound // by lock ID
-	blocked   error                   // set while a migration has locked the token sequence
-	nextProbe time.Time               // when one attempt may check whether it still has
+	mu       sync.Mutex              // also guards request and grant
+	requests map[string]*request     // by ID, until nothing of them is left on the server
+	grants   map[int64][]*grant      // by lock ID, oldest first
+	joined   int                     // the number of grants with grant.joined
+	rounds   map[int64]*readersRound // by lock ID
+
+	keptSessions int       // the waiters' sessions that do not take turns; see awaitRounds
+	blocked      error     // set while a migration has locked the token sequence
+	nextProbe    time.Time // when one attempt may check whether it still has
 }
 
 // New returns a Backend that opens its own connections with config, which must come from

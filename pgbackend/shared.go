@@ -76,9 +76,12 @@ func (b *Backend) takeTurn(ctx context.Context, r *request, t turn) error {
 // awaitRounds waits for the reply to a waiting statement. While readers hold the key, a writer
 // keeps the queue lock and sends further rounds with again, because new readers would enter between
 // two ordinary ones. It returns the last reply.
+//
+// Such a writer keeps its session even if other requests need one, as long as one is left for them.
 func (b *Backend) awaitRounds(
-	ctx context.Context, r *request, slot *pool.Slot, reply *wire.Reply, again func(prefix string) *wire.Reply,
+	ctx context.Context, r *request, slot *pool.Slot, reply *wire.Reply, again func(wait string) *wire.Reply,
 ) *wire.Reply {
+	keepsSession := false
 	for {
 		b.awaitRound(ctx, slot, reply)
 		rows, err := reply.Rows(b.gate.Context())
@@ -86,14 +89,37 @@ func (b *Backend) awaitRounds(
 		if r.Shared || known && !stayed {
 			return reply
 		}
-		if granted, _ := flag(rows, query.RowGranted); granted || err != nil || ctx.Err() != nil || b.othersQueued(r) {
+		granted, _ := flag(rows, query.RowGranted)
+		over := granted || err != nil || ctx.Err() != nil
+		if !over && !keepsSession && b.keepSession() {
+			keepsSession = true
+			defer b.returnSession()
+		}
+		if over || !keepsSession && b.othersQueued(r) {
 			if err := slot.Send(slot.SQL.LeaveQueue(r.key, query.Exclusive)).Wait(b.gate.Context()); err != nil {
 				slot.Abort(err)
 			}
 			return reply
 		}
-		reply = again(slot.SQL.Resume(r.key))
+		reply = again(slot.SQL.Resume(r.key) + slot.WaitPrefix(r.key, query.Exclusive, maxWait))
 	}
+}
+
+// keepSession exempts a waiter's session from taking turns until returnSession, unless it is the last.
+func (b *Backend) keepSession() bool {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	if b.keptSessions == b.opts.Waiters-1 {
+		return false
+	}
+	b.keptSessions++
+	return true
+}
+
+func (b *Backend) returnSession() {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	b.keptSessions--
 }
 
 // othersQueued reports whether a request needs the session of writer r. The readers of its own key

@@ -4,11 +4,13 @@ import (
 	"bytes"
 	"context"
 	"errors"
+	"fmt"
 	"sync/atomic"
 	"testing"
 	"time"
 
 	"github.com/locker/locker"
+	"github.com/locker/locker/pgbackend"
 	"github.com/locker/locker/pgbackend/internal/query"
 )
 
@@ -147,4 +149,63 @@ func TestReadersCountTowardMaxLocks(t *testing.T) {
 	release(t, l, first)
 	release(t, l, last)
 	acquire(t, l, try("other"))
+}
+
+// standBy makes l wait for n keys that holder has, until the test ends.
+func standBy(t *testing.T, l, holder *pgbackend.Backend, n int) {
+	t.Helper()
+	for i := range n {
+		key := fmt.Sprint("partition/", i)
+		acquire(t, holder, request(key))
+		wait(t.Context(), l, request(key))
+	}
+}
+
+// Between two turns on a waiter's session, a writer would let new readers in.
+func TestWriterKeepsItsPlaceWhileOthersTakeTurns(t *testing.T) {
+	t.Parallel()
+	var rounds atomic.Int64
+	l := tap(t, shared(t), func(_ *tapped, p []byte) ([]byte, error) {
+		rounds.Add(int64(bytes.Count(p, []byte("EXECUTE locker_resume"))))
+		return p, nil
+	})
+	other := open(t, shared(t))
+	standBy(t, l, other, 3*pgbackend.DefaultWaiters)
+	first, last := acquire(t, other, reading(request("k"))), acquire(t, other, request("last"))
+	writer, bystander := wait(t.Context(), l, request("k")), wait(t.Context(), l, request("last"))
+	eventually(t, "the writer stays", func() bool { return rounds.Load() > 0 })
+	eventually(t, "the writer has waited for three more rounds", func() bool {
+		if _, err := other.Acquire(t.Context(), reading(try("k"))); !errors.Is(err, locker.ErrHeld) {
+			t.Fatalf("a new reader got %v, want ErrHeld", err)
+		}
+		return rounds.Load() > 3
+	})
+	release(t, other, last)
+	granted(t, bystander)
+	release(t, other, first)
+	granted(t, writer)
+}
+
+// With many more keys than sessions, a request's next turn comes after its deadline.
+func TestWaitWithoutASessionLooksBeforeItEnds(t *testing.T) {
+	t.Parallel()
+	id := []byte(fmt.Sprint(query.KeyOf(t.Name()+":", "k").Lock))
+	var looks atomic.Int64
+	l := tap(t, shared(t)+"&waiters=1", func(_ *tapped, p []byte) ([]byte, error) {
+		if bytes.Contains(p, id) {
+			looks.Add(1)
+		}
+		return p, nil
+	})
+	other := open(t, shared(t))
+	standBy(t, l, other, 300)
+	acquire(t, other, request("k"))
+	// A busy machine can make one wait miss its last look.
+	eventually(t, "a wait looks twice", func() bool {
+		looks.Store(0)
+		ctx, cancel := context.WithTimeout(t.Context(), 500*time.Millisecond)
+		defer cancel()
+		<-wait(ctx, l, request("k"))
+		return looks.Load() >= 2
+	})
 }

@@ -30,9 +30,15 @@ func (b *Backend) wait(ctx context.Context, r *request) error {
 			return err
 		}
 	}
-	slot, queued, err := b.pool.ReserveWaiter(ctx, r.need())
-	if pgerr.Code(err) == wire.TooManyConnections { // poll on a session that is already open
-		if err := awaitFor(ctx, nil, maxWait); err != nil {
+	untilLastLook, cancel := beforeLastLook(ctx)
+	defer cancel()
+	slot, queued, err := b.pool.ReserveWaiter(untilLastLook, r.need())
+	serverFull := pgerr.Code(err) == wire.TooManyConnections
+	if serverFull {
+		_ = awaitFor(untilLastLook, nil, maxWait) // ctx is checked below
+	}
+	if serverFull || err != nil && untilLastLook.Err() != nil { // poll on a session that is already open
+		if err := ctx.Err(); err != nil {
 			return err
 		}
 		return b.try(ctx, r, false)
@@ -50,8 +56,20 @@ func (b *Backend) wait(ctx context.Context, r *request) error {
 	if err != nil {
 		return err
 	}
-	a.reply = b.awaitRounds(ctx, r, slot, a.reply, func(prefix string) *wire.Reply { return a.transmit(prefix+wait, true) })
+	a.reply = b.awaitRounds(ctx, r, slot, a.reply, func(wait string) *wire.Reply { return a.transmit(wait, true) })
 	return b.receive(ctx, a)
+}
+
+// lastLookLead is how long before its deadline a request stops waiting for a waiter's session, and
+// tries the key once more.
+const lastLookLead = 75 * time.Millisecond
+
+// beforeLastLook returns a context that ends when the last look of ctx is due, unless that has passed.
+func beforeLastLook(ctx context.Context) (context.Context, context.CancelFunc) {
+	if deadline, ok := ctx.Deadline(); ok && time.Until(deadline) > lastLookLead {
+		return context.WithDeadline(ctx, deadline.Add(-lastLookLead))
+	}
+	return ctx, func() {}
 }
 
 // waitThenTry is a round for readers, or for a pool that cannot spare another holder. The waiter's
@@ -68,8 +86,8 @@ func (b *Backend) waitThenTry(ctx context.Context, r *request, slot *pool.Slot, 
 		slot.Free()
 		return err
 	}
-	send := func(prefix string) *wire.Reply { return slot.Send(prefix + wait + slot.SQL.KeepQueue(r.key, r.mode())) }
-	rows, err := b.awaitRounds(ctx, r, slot, send(""), send).Rows(b.gate.Context())
+	send := func(wait string) *wire.Reply { return slot.Send(wait + slot.SQL.KeepQueue(r.key, r.mode())) }
+	rows, err := b.awaitRounds(ctx, r, slot, send(wait), send).Rows(b.gate.Context())
 	first, known := flag(rows, query.RowGranted)
 	if err == nil && !known {
 		err = wire.ErrUnexpectedReply

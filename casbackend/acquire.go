@@ -31,13 +31,28 @@ func (b *Backend) Acquire(ctx context.Context, req locker.Request) (lease locker
 		a := acquisition{Backend: b, req: req, began: time.Now()}
 		var err error
 		lease, err = a.run(ctx)
-		if _, held := err.(*locker.HeldError); err != nil && !held && !a.wrote { //nolint:errorlint // a plain result stays plain
+		_, plainlyHeld := err.(*locker.HeldError) //nolint:errorlint // a plain result stays plain
+		switch {
+		case err == nil, plainlyHeld:
+		case !a.wrote:
 			err = backend.Refused(err)
+		case errors.Is(err, locker.ErrRefused):
+			err = afterWrite{err}
 		}
 		return err
 	})
 	return lease, err
 }
+
+// afterWrite is an error that no longer matches ErrRefused. The store refused the last request, but an
+// earlier one may have taken effect.
+type afterWrite struct{ error }
+
+func (e afterWrite) Is(target error) bool {
+	return target != locker.ErrRefused && errors.Is(e.error, target) //nolint:errorlint // a sentinel
+}
+
+func (e afterWrite) As(target any) bool { return errors.As(e.error, target) }
 
 // acquisition is the state of one Acquire.
 type acquisition struct {
@@ -117,7 +132,10 @@ func (a *acquisition) lookBy(ctx context.Context, nextNotice time.Time) time.Dur
 func (a *acquisition) try(ctx context.Context) (locker.Lease, error) {
 	req, start := a.req, time.Now()
 	lease := locker.Lease{Key: req.Key, ID: req.ID, Holder: req.Holder, TTL: req.TTL}
-	err := a.update(ctx, req.Key, func(ctx context.Context, e Entry) error { return a.decide(ctx, &lease, e) })
+	err := a.grantInOneStep(ctx, &lease)
+	if errors.Is(err, errReadFirst) {
+		err = a.update(ctx, req.Key, func(ctx context.Context, e Entry) error { return a.decide(ctx, &lease, e) })
+	}
 	if err == nil {
 		a.noteGrant(&lease, time.Since(start))
 	}

@@ -384,3 +384,63 @@ func TestRecordsStayBounded(t *testing.T) {
 		f.want(f.b.Release(f.Context(), held), nil)
 	})
 }
+
+// blockedRow is a Renewer that cannot write one record, as if another transaction had locked it.
+type blockedRow struct {
+	*memStore
+	key string
+}
+
+func (s *blockedRow) Put(ctx context.Context, key string, old Version, rec Record) (Version, error) {
+	if key == s.key {
+		<-ctx.Done()
+		return "", ctx.Err()
+	}
+	return s.memStore.Put(ctx, key, old, rec)
+}
+
+func (s *blockedRow) Renew(ctx context.Context, entries []Entry) ([]Version, error) {
+	versions, err := s.memStore.Renew(ctx, entries[1:])
+	return append([]Version{""}, versions...), err
+}
+
+func TestBlockedRecordDoesNotHoldUpItsBatch(t *testing.T) {
+	run(t, func(f fixture) {
+		store := &blockedRow{memStore: f.store}
+		b := f.open(store)
+		leases, start := []locker.Lease{f.acquire(b, "blocked"), f.acquire(b, "other")}, time.Now()
+		store.key = "blocked"
+		results := b.ExtendBatch(f.Context(), leases)
+		f.want(results[0].Err, locker.ErrUnavailable)
+		if f.want(results[1].Err, nil); time.Since(start) > batchPatience {
+			f.Errorf("the batch took %v", time.Since(start))
+		}
+	})
+}
+
+// refusesReads has an outage from its first Put on.
+type refusesReads struct {
+	Store
+	down atomic.Bool
+}
+
+func (s *refusesReads) Get(ctx context.Context, key string) (Entry, error) {
+	if s.down.Load() {
+		return Entry{}, errors.Join(locker.ErrUnavailable, locker.ErrRefused)
+	}
+	return s.Store.Get(ctx, key)
+}
+
+func (s *refusesReads) Put(context.Context, string, Version, Record) (Version, error) {
+	s.down.Store(true)
+	return "", ErrTransient
+}
+
+func TestRefusedReadAfterUnknownWriteNeedsWithdrawal(t *testing.T) {
+	run(t, func(f fixture) {
+		_, err := f.open(&refusesReads{Store: f.store}).Acquire(f.Context(), request("k"))
+		if f.want(err, locker.ErrUnavailable); errors.Is(err, locker.ErrRefused) {
+			f.Errorf("%v matches ErrRefused, although the write may have taken effect", err)
+		}
+	})
+}

@@ -45,16 +45,10 @@ func (b *Backend) ExtendBatch(ctx context.Context, leases []locker.Lease) []lock
 				result.Err = backend.Wrap(b.opts.Name, "extend", lease.Key, err)
 			default:
 				if versions != nil {
-					lease.State = lastWrite{} // the record has probably changed, so read it first
+					lease.State = lease.State.(lastWrite).outdated() // the record has probably changed
 				}
-				result.Err = b.call(context.WithValue(ctx, renewalKey{}, true), "extend", lease.Key, func(ctx context.Context) error {
-					if err := backend.CheckKey(lease.Key); err != nil {
-						return err
-					}
-					return b.overwrite(ctx, lease, func(ctx context.Context, old Version) error {
-						return b.grant(ctx, &result.Lease, old)
-					})
-				})
+				holdsUpBatch := versions != nil && len(batch) > 1
+				result.Lease, result.Err = b.extendOne(ctx, lease, holdsUpBatch)
 				if errors.Is(result.Err, locker.ErrUnavailable) {
 					err = errors.Unwrap(result.Err) // spares the store the remaining leases
 				}
@@ -63,6 +57,37 @@ func (b *Backend) ExtendBatch(ctx context.Context, leases []locker.Lease) []lock
 		}
 	}
 	return results
+}
+
+// batchPatience is how long one record's write may delay the results of a batch, beyond the time of a few
+// requests. Its lease then fails, and a Client retries it apart from the others.
+const batchPatience = 250 * time.Millisecond
+
+var errBlocked = backend.Unavailable(errors.New("a record of the batch could not be written in time: another transaction may have locked it"))
+
+// extendOne renews a lease with Put.
+func (b *Backend) extendOne(ctx context.Context, lease locker.Lease, holdsUpBatch bool) (locker.Lease, error) {
+	renewed, start := lease, time.Now()
+	err := b.call(context.WithValue(ctx, renewalKey{}, true), "extend", lease.Key, func(ctx context.Context) error {
+		if err := backend.CheckKey(lease.Key); err != nil {
+			return err
+		}
+		ctx, giveUp := context.WithCancel(ctx)
+		defer giveUp()
+		var patience *time.Timer
+		err := b.overwrite(ctx, lease, func(ctx context.Context, old Version) error {
+			if holdsUpBatch && patience == nil {
+				read := time.Since(start)
+				patience = time.AfterFunc(batchPatience+4*read, giveUp)
+			}
+			return b.grant(ctx, &renewed, old)
+		})
+		if patience != nil && !patience.Stop() && err != nil && !errors.Is(err, locker.ErrLost) {
+			return errBlocked
+		}
+		return err
+	})
+	return renewed, err
 }
 
 // renew returns the new version of each lease that one call of the store's Renew could renew.
@@ -102,6 +127,12 @@ type lastWrite struct {
 	expires   time.Time // by the local clock, and no later than at the store
 	turn      turn
 	grantTook time.Duration
+}
+
+// outdated returns the state of a lease whose record must be read before the next write.
+func (w lastWrite) outdated() lastWrite {
+	w.version, w.expires = "", time.Time{}
+	return w
 }
 
 func recordOf(lease locker.Lease) Record {

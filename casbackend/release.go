@@ -13,6 +13,9 @@ import (
 func (b *Backend) Release(ctx context.Context, lease locker.Lease) error {
 	return b.call(ctx, "release", lease.Key, func(ctx context.Context) error {
 		b.finished.Add(lease.ID)
+		if err := b.bar(ctx, lease.ID); err != nil {
+			return err
+		}
 		if lease.Token == 0 && lease.State == nil {
 			return b.withdraw(ctx, lease.Key, lease.ID)
 		}

@@ -19,7 +19,8 @@ func violation(rule string) error {
 
 // A correct Store may report conflicts for a while, so this error is an outage.
 var errStaleReads = backend.Unavailable(errors.New(
-	"the store keeps rejecting the version that it returns: reads must not come from a cache or a replica"))
+	"the store keeps rejecting the version that it returns: another transaction has locked the record, " +
+		"or reads come from a cache or a replica"))
 
 func (b *Backend) get(ctx context.Context, key string) (Entry, error) {
 	e, err := b.store.Get(ctx, key)

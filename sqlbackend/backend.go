@@ -1,6 +1,7 @@
 package sqlbackend
 
 import (
+	"cmp"
 	"context"
 	"database/sql"
 	"errors"
@@ -25,10 +26,12 @@ type Options struct {
 	WithoutDDL bool
 	// PollInterval is the longest pause between a waiter's reads. The default is 300 ms.
 	PollInterval time.Duration
-	// OwnsDB gives the pool to the Backend, which then discards idle connections that may be dead.
-	// It closes the pool when it is closed, or when New fails.
+	// OwnsDB gives the pool to the Backend, which then discards idle connections that may be dead,
+	// and raises the idle limit to the connections that it uses. It closes the pool when it is closed,
+	// or when New fails.
 	OwnsDB bool
-	// Logger receives a warning if unused rows cannot be deleted. It may be nil.
+	// Logger receives a warning if unused rows cannot be deleted, or if PostgreSQL's synchronous_commit
+	// is lowered. It may be nil.
 	Logger *slog.Logger
 }
 
@@ -50,6 +53,7 @@ func New(ctx context.Context, db *sql.DB, dialect Dialect, opts Options) (*Backe
 	}
 	statements, err := dialect.statements(opts.Table)
 	s := &store{pool: newPool(db, opts.OwnsDB, statements.activity), sql: statements, mayCreate: !opts.WithoutDDL}
+	s.durability.logger = cmp.Or(opts.Logger, slog.New(slog.DiscardHandler))
 	var b *Backend
 	if err = backend.Wrap(string(dialect), "open", "", err); err == nil {
 		b, err = open(ctx, s, dialect, opts)
@@ -114,7 +118,10 @@ func (s *store) setUp(ctx context.Context) (settings, error) {
 		s.sql.schema, err = s.mysqlDatabase(ctx)
 	}
 	s.sql.trust = s.sql.trustFor(server, s.pool.owned)
+	s.sql.access = server.rowAccess()
 	s.sql = s.sql.expanded()
+	s.durability.atOpen = server.commitLevel()
+	s.pool.followsDefault.Store(server.followsDefault())
 	s.records = s.sql.recordStatements()
 	if err != nil {
 		return nil, s.explain(err)

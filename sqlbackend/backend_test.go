@@ -46,6 +46,9 @@ func testDatabase(t *testing.T, d database) {
 	t.Run("Permissions", d.testPermissions)
 	t.Run("Guard", d.testGuard)
 	t.Run("Batches", d.testBatches)
+	t.Run("LockedRows", d.testLockedRows)
+	t.Run("ExpiredRowIsGranted", d.testExpiredRowIsGranted)
+	t.Run("InvalidKeys", d.testInvalidKeys)
 	t.Run("RenewsAnyText", d.testRenewsAnyText)
 	t.Run("Records", d.testRecords)
 	t.Run("Crash", d.testCrash)
@@ -103,13 +106,19 @@ func (d database) testRoundTrips(t *testing.T) {
 		before = after
 	}
 	lease := acquire(t, b, "trips")
-	took("Acquire", 2)
+	grant := map[sqlbackend.Dialect]int64{sqlbackend.Postgres: 1, sqlbackend.MySQL: 2}[d.dialect]
+	took("Acquire of a new key", grant)
+	_, err := b.Acquire(t.Context(), request("trips"))
+	wantError(t, err, "is held")
+	took("Acquire of a held key", 1)
 	time.Sleep(1100 * time.Millisecond) // by default, pgx pings a connection that was idle for a second
-	lease, err := b.Extend(t.Context(), lease)
+	lease, err = b.Extend(t.Context(), lease)
 	check(t, err)
 	took("Extend", 1)
 	check(t, b.Release(t.Context(), lease))
 	took("Release", 1)
+	acquire(t, b, "trips")
+	took("Acquire of a free key", grant)
 }
 
 func (d database) testBatches(t *testing.T) {

@@ -94,7 +94,7 @@ var mysqlSyntax = syntax{
 	raiseFloor: `INSERT INTO {table} ({columns}) SELECT {empty}, {empty}, {empty}, {empty}, ?, 0, 0 FROM DUAL WHERE {mayWrite}
 		ON DUPLICATE KEY UPDATE token = GREATEST(token, ?)`,
 	settings: `SHOW VARIABLES WHERE Variable_name IN ('in_transaction', 'innodb_flush_log_at_trx_commit',
-		'log_bin', 'sync_binlog', 'binlog_format', 'sql_log_bin', 'wsrep_on')`,
+		'log_bin', 'sync_binlog', 'binlog_format', 'sql_log_bin', 'wsrep_on', 'version')`,
 	activity:   "SHOW PROCESSLIST",
 	trustFor:   mysqlTrust,
 	durability: "innodb_flush_log_at_trx_commit=1 and sync_binlog=1",
@@ -106,11 +106,12 @@ const columns = "lock_key, version, request_id, holder, token, ttl_ns, written_u
 type statements struct {
 	syntax
 	trust
+	access       rowAccess
 	schema, name string // of the table; the schema may be empty
 	table        string // both, quoted
 
 	get, update, list, expired string
-	renewWhere                 string // lacks the condition that selects the rows
+	grant                      string // empty if the server has none
 }
 
 var (
@@ -157,15 +158,15 @@ func (s statements) expanded() statements {
 	// The constant row supplies the time when the table has neither the key nor a floor.
 	s.get = s.expand(`SELECT {entry} FROM {table} WHERE lock_key IN ({text}, {empty})
 		UNION ALL SELECT {empty}, {empty}, {empty}, {empty}, 0, 0, 0, {now}, {state} LIMIT 3`)
-	s.update = s.expand(`UPDATE {table}
-		SET version = ?, request_id = {text}, holder = {text}, token = ?, ttl_ns = ?, written_us = {now}
-		WHERE lock_key = ? AND version = ? AND {mayWrite}`)
+	s.update = s.expand(s.access.update(
+		"version = ?, request_id = {text}, holder = {text}, token = ?, ttl_ns = ?, written_us = {now}",
+		"lock_key = ? AND version = ?"))
 	s.list = s.expand(`SELECT {entry} FROM {table} WHERE lock_key > {text} AND ttl_ns > 0 ORDER BY lock_key LIMIT ?`)
 	s.expired = s.expand(`SELECT {entry} FROM {table}
 		WHERE lock_key <> {empty} AND written_us + ttl_ns / 1000 < (SELECT {now} - ?) LIMIT ?`)
-	// A statement that has waited for a row keeps its old time, hence GREATEST.
-	s.renewWhere = s.expand(`UPDATE {table} {byKey} SET version = ?, written_us = GREATEST(written_us, {now})
-		WHERE written_us + ttl_ns / 1000 > {now} AND {mayWrite} AND `)
+	if s.access == skipPostgres {
+		s.grant = s.expand(postgresGrant)
+	}
 	return s
 }
 
@@ -179,7 +180,7 @@ func (s *statements) read(n int) string {
 // delete takes n keys and then their n versions. Rows share a version only if one statement wrote
 // them, so a key cannot later get a version that another had when both were read.
 func (s *statements) delete(n int) string {
-	return s.expand("DELETE FROM {table} WHERE lock_key IN " + placeholders(n) + " AND version IN " + placeholders(n) + " AND {mayWrite} {limit}")
+	return s.expand(s.access.delete("lock_key IN " + placeholders(n) + " AND version IN " + placeholders(n)))
 }
 
 // expand turns a template into a statement. {text} is an argument that may be empty.

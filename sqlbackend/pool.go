@@ -28,15 +28,18 @@ import (
 // closing its connection, which the server may not notice while the statement waits. So a statement
 // keeps its slot until the reply arrives, or until the watchdog finds its connection dead.
 type pool struct {
-	db    *sql.DB
-	owned bool // db has no other user
-	slots *slots
+	db        *sql.DB
+	owned     bool // db has no other user
+	slots     *slots
+	idleLimit int // of an owned db
 	// recordSlots lets writes of records fill only half of the slots.
 	recordSlots *slots
 	gate        *backend.Gate
 
 	tag      string // starts every statement, so that it can be found among the server's
 	activity string // the statement that lists those
+
+	followsDefault atomic.Bool // see stopWaitingForStandby
 
 	mu      sync.Mutex
 	sent    map[*flight]time.Time // when each was sent, or last seen on the server
@@ -65,6 +68,7 @@ func newPool(db *sql.DB, owned bool, activity string) *pool {
 		tag: "/* locker " + rand.Text()[:10] + " ", activity: activity,
 		sent: map[*flight]time.Time{}, suspect: make(chan struct{}, 1),
 	}
+	p.idleLimit = size + 1
 	p.gate.Go(p.watch)
 	return p
 }
@@ -137,7 +141,8 @@ const maxRollbacks = 10
 // run calls send with a connection. Send may outlive the call, so it must share no variables with
 // the caller. An error matches locker.ErrRefused if send cannot have had any effect.
 //
-// After a connection fails, send is repeated once on a new one. The application's pool cannot be
+// After a connection fails or finds the server read-only, send is repeated once on a new one, which may
+// reach the new primary. The application's pool cannot be
 // emptied, so there it is repeated once for each connection that may have failed in the same way.
 //
 // The server ends a lock wait in less than half of the time that a call may take, so send is also
@@ -164,7 +169,7 @@ func run[T any](ctx context.Context, p *pool, priority priority, send func(sessi
 		case isLockTimeout(err) && mayWaitAgain:
 			mayWaitAgain = false
 			continue
-		case (kind == pgerr.Disconnected || isUnfit(err)) && spares > 0:
+		case spoilsConnection(err) && spares > 0:
 			spares--
 			continue
 		}
@@ -251,18 +256,23 @@ func (p *pool) connect(ctx context.Context) (*sql.Conn, error) {
 // release returns a connection to the pool, or closes it if err casts doubt on it. Whatever broke or
 // demoted this one has probably done the same to the idle ones.
 func (p *pool) release(conn *sql.Conn, err error) {
-	kind := classify(err)
-	if kind == pgerr.Disconnected || kind == pgerr.ReadOnly || isUnfit(err) {
+	if spoilsConnection(err) {
 		_ = conn.Raw(func(any) error { return driver.ErrBadConn })
 		p.dropIdle()
 	}
 	_ = conn.Close() // fails if it was discarded
 }
 
+// spoilsConnection reports whether another connection might not have had err.
+func spoilsConnection(err error) bool {
+	kind := classify(err)
+	return kind == pgerr.Disconnected || kind == pgerr.ReadOnly || isUnfit(err)
+}
+
 // dropIdle makes later statements use new connections, unless the pool is the application's.
 func (p *pool) dropIdle() {
 	if p.owned {
 		p.db.SetMaxIdleConns(0)
-		p.db.SetMaxIdleConns(max(2, p.db.Stats().MaxOpenConnections))
+		p.db.SetMaxIdleConns(max(p.idleLimit, p.db.Stats().MaxOpenConnections))
 	}
 }

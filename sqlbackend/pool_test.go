@@ -226,3 +226,58 @@ func TestPoolLeavesReadOnlyServer(t *testing.T) {
 	d.exec(t, "ALTER ROLE postgres RESET default_transaction_read_only")
 	acquire(t, b, "k")
 }
+
+func TestOwnedPoolReturnsToItsSize(t *testing.T) {
+	t.Parallel()
+	const size = 12
+	d := startPostgres(t)
+	db := openDB(t, "pgx", d.server.URL+"&application_name=locks")
+	db.SetMaxIdleConns(size)
+	b, err := sqlbackend.New(t.Context(), db, d.dialect, sqlbackend.Options{OwnsDB: true})
+	check(t, err)
+	defer b.Close()
+	unlock, inspected := d.lockTable(t), make(chan error, size)
+	for range size {
+		go func() {
+			_, err := b.Inspect(t.Context(), "k")
+			inspected <- err
+		}()
+	}
+	servertest.Eventually(t, "the watchdog has asked about the stall", func() bool {
+		return d.count(t, "pg_stat_activity WHERE application_name = 'locks' AND query LIKE '%probe */%'") > 0
+	})
+	unlock()
+	for range size {
+		check(t, servertest.Receive(t, inspected))
+	}
+	if idle := db.Stats().Idle; idle < size {
+		t.Errorf("%d idle connections after a stall, want %d", idle, size)
+	}
+}
+
+// After a planned switchover the name leads to the new primary, but open connections do not.
+func TestCallsFollowSwitchover(t *testing.T) {
+	t.Parallel()
+	ctx, d := t.Context(), startPostgres(t)
+	db := openDB(t, "pgx", d.server.URL)
+	db.SetMaxIdleConns(4)
+	b, err := sqlbackend.New(ctx, db, d.dialect, sqlbackend.Options{})
+	check(t, err)
+	defer b.Close()
+	demote := func() {
+		for range 4 {
+			conn, err := db.Conn(ctx)
+			check(t, err)
+			defer conn.Close()
+			_, err = conn.ExecContext(ctx, "SET default_transaction_read_only = on")
+			check(t, err)
+		}
+	}
+	demote()
+	lease := acquire(t, b, "k")
+	demote()
+	lease, err = b.Extend(ctx, lease)
+	check(t, err)
+	demote()
+	check(t, b.Release(ctx, lease))
+}

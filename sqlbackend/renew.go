@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"context"
 	"crypto/rand"
+	"database/sql"
 	"encoding/hex"
 	"slices"
 	"strconv"
@@ -16,8 +17,7 @@ func (s *store) Renew(ctx context.Context, entries []casbackend.Entry) ([]casbac
 	entries = slices.Clone(entries)
 	versions, err := trusted(ctx, s, renewing, func(c session) ([]casbackend.Version, error) {
 		version := casbackend.Version(rand.Text())
-		statement, args := s.sql.renew(version, entries)
-		rows, err := c.exec(statement, args...)
+		rows, err := s.sendRenewal(c, version, entries)
 		versions := make([]casbackend.Version, len(entries))
 		switch {
 		case err != nil || rows == 0:
@@ -40,11 +40,35 @@ func (s *store) Renew(ctx context.Context, entries []casbackend.Entry) ([]casbac
 	return versions, s.explain(err)
 }
 
+// sendRenewal returns the number of rows that it has renewed.
+func (s *store) sendRenewal(c session, version casbackend.Version, entries []casbackend.Entry) (renewed int64, err error) {
+	statement, args := s.sql.renew(version, entries)
+	if s.sql.access != skipPostgres {
+		return c.exec(statement, args...)
+	}
+	var commitLevel sql.NullString
+	err = c.query(func(rows *sql.Rows) error { return rows.Scan(&renewed, &commitLevel) },
+		"WITH renewed AS ("+statement+" RETURNING current_setting('synchronous_commit') AS commit_level) "+
+			"SELECT count(*), min(commit_level) FROM renewed", args...)
+	if commitLevel.Valid {
+		s.durability.observe(c.ctx, commitLevel.String)
+	}
+	return renewed, err
+}
+
 // renew returns the statement that gives the entries' rows a new version, and its arguments.
 func (s *statements) renew(version casbackend.Version, entries []casbackend.Entry) (string, []any) {
+	// A statement that has waited for the table keeps its old time, hence GREATEST.
+	const set = "version = ?, written_us = GREATEST(written_us, {now})"
+	rows, args := s.rowsOf(entries)
+	statement := s.expand(s.access.update(set, "written_us + ttl_ns / 1000 > {now} AND "+rows))
+	return statement, s.access.updateArgs([]any{string(version)}, args)
+}
+
+// rowsOf returns the condition that selects the rows that still have the entries' leases, and its arguments.
+func (s *statements) rowsOf(entries []casbackend.Entry) (string, []any) {
 	if s.numbered {
-		return s.renewWhere + inArrays, []any{
-			string(version),
+		return inArrays, []any{
 			array(entries, appendKey),
 			array(entries, func(b []byte, e casbackend.Entry) []byte { return strconv.AppendQuote(b, e.ID) }), // printable ASCII
 			array(entries, func(b []byte, e casbackend.Entry) []byte { return strconv.AppendUint(b, e.Token, 10) }),
@@ -52,12 +76,12 @@ func (s *statements) renew(version casbackend.Version, entries []casbackend.Entr
 		}
 	}
 	keys := paddedKeys(entries)
-	args := append([]any{string(version)}, keys...)
+	args := slices.Clone(keys)
 	for i, key := range keys {
 		e := entries[i%len(entries)]
 		args = append(args, key, e.ID, int64(e.Token), int64(e.TTL))
 	}
-	return s.renewWhere + "lock_key IN " + placeholders(len(keys)) + " AND CASE lock_key" +
+	return "lock_key IN " + placeholders(len(keys)) + " AND CASE lock_key" +
 		strings.Repeat(" WHEN ? THEN request_id = ? AND token = ? AND ttl_ns = ?", len(keys)) + " END", args
 }
 

@@ -26,8 +26,12 @@ func (s *store) settings(ctx context.Context) (settings, error) {
 // is reports whether the setting exists and has one of the values.
 func (s settings) is(name string, values ...string) bool { return slices.Contains(values, s[name]) }
 
-// commitLevels are the values of synchronous_commit, strongest first.
-var commitLevels = []string{"remote_apply", "on", "remote_write", "local", "off"}
+// isPostgres reports whether the server is PostgreSQL itself, which has a setting that its imitators lack.
+func (s settings) isPostgres() bool { return s["fsync"] != "" }
+
+func (s settings) replicatesStatements() bool {
+	return s.is("log_bin", "on") && s.is("binlog_format", "statement")
+}
 
 // commitLevel returns the stronger of the session's and the default synchronous_commit, or "" if
 // neither is known.
@@ -80,15 +84,9 @@ func (s sessionState) err() error {
 }
 
 func postgresTrust(server settings, _ bool) trust {
-	t := trust{state: "pg_is_in_recovery()::int", mayWrite: "true"} // a standby rejects writes itself
-	if server.is("transaction_read_only", "off") {                  // otherwise the role only reads
+	t := trust{state: "pg_is_in_recovery()::int", mayWrite: commitCondition(server)} // a standby rejects writes itself
+	if server.is("transaction_read_only", "off") {                                   // otherwise the role only reads
 		t.state = "(pg_is_in_recovery() OR current_setting('transaction_read_only') = 'on')::int"
-	}
-	if server.durable() {
-		level := server.commitLevel()
-		enough := strings.Join(commitLevels[:slices.Index(commitLevels, level)+1], "', '")
-		t.mayWrite = "(current_setting('synchronous_commit') IN ('" + enough + "') OR " +
-			"set_config('synchronous_commit', '" + level + "', true) IS NOT NULL)"
 	}
 	return t
 }
@@ -111,7 +109,7 @@ func mysqlTrust(server settings, owned bool) trust {
 	}
 	t.state = "CASE WHEN NOT (" + primary + ") THEN 1 WHEN NOT (" + fit + ") THEN 2 ELSE 0 END"
 	t.mayWrite = primary + " AND " + fit
-	if server.is("log_bin", "on") && server.is("binlog_format", "statement") {
+	if server.replicatesStatements() {
 		// A replica would evaluate the condition again, and skip the write.
 		t.mayWrite, t.before = "true", append(t.before, "SELECT "+t.state+" LIMIT 1")
 	}

@@ -4,7 +4,7 @@ import (
 	"context"
 	"crypto/rand"
 	"database/sql"
-	"errors"
+	"fmt"
 	"math/bits"
 	"slices"
 	"time"
@@ -24,6 +24,9 @@ type store struct {
 	sql       statements
 	records   recordSQL
 	mayCreate bool // tables
+
+	grants     grants
+	durability durability
 }
 
 var (
@@ -36,6 +39,7 @@ func (s *store) Get(ctx context.Context, key string) (casbackend.Entry, error) {
 	entries, err := s.query(ctx, reading, s.sql.get, []byte(key))
 	var missing casbackend.Entry
 	for _, e := range entries {
+		s.grants.setClock(e.Now)
 		if e.Key != floorKey {
 			return e, nil
 		}
@@ -44,12 +48,13 @@ func (s *store) Get(ctx context.Context, key string) (casbackend.Entry, error) {
 	return missing, err
 }
 
-// Put reports a conflict if the statement may not write. The Get that follows finds the reason.
+// Put reports a conflict if the statement may not write, or the row is locked. The Get that follows
+// finds the first, and casbackend outlasts the second.
 func (s *store) Put(ctx context.Context, key string, old casbackend.Version, rec casbackend.Record) (casbackend.Version, error) {
 	version, holder, token, ttl := rand.Text(), []byte(rec.Holder), int64(rec.Token), int64(rec.TTL)
 	statement, args := s.sql.insert, []any{[]byte(key), version, rec.ID, holder, token, ttl, token}
 	if old != "" {
-		statement, args = s.sql.update, []any{version, rec.ID, holder, token, ttl, []byte(key), string(old)}
+		statement, args = s.sql.update, s.sql.access.updateArgs([]any{version, rec.ID, holder, token, ttl}, []any{[]byte(key), string(old)})
 	}
 	var unknown bool // an earlier try may have changed the row
 	_, err := trusted(ctx, s, writing, func(c session) (int64, error) {
@@ -67,7 +72,7 @@ func (s *store) Put(ctx context.Context, key string, old casbackend.Version, rec
 	return casbackend.Version(version), s.explain(err)
 }
 
-var errUnconfirmed = backend.Unavailable(errors.New("the connection broke during a write, which may have taken effect"))
+var errUnconfirmed = backend.Unavailable(fmt.Errorf("%w: the connection broke during a write, which may have taken effect", casbackend.ErrTransient))
 
 // tokens returns the token of each key's holder, or 0 if it has none. As in casbackend, a lease is
 // held while its age is less than its TTL.
@@ -126,6 +131,7 @@ func (s *store) Delete(ctx context.Context, entries []casbackend.Entry, floor ui
 	if stored, err := s.Get(ctx, floorKey); err != nil || stored.Token < floor {
 		return err
 	}
+	s.grants.barred(int64(floor))
 	return s.exec(ctx, collecting, s.sql.delete(n), args...)
 }
 

@@ -101,6 +101,9 @@ func (p *pool) probe(ctx context.Context) (running []string, err error) {
 	if err != nil || !startsAny(running, self) {
 		return nil, errBlind
 	}
+	if p.followsDefault.Load() {
+		_, _ = session{ctx, conn, self}.texts(stopWaitingForStandby, p.tag) // the next probe tries again
+	}
 	return running, nil
 }
 

@@ -1,0 +1,78 @@
+package casbackend
+
+import (
+	"context"
+	"errors"
+	"time"
+
+	"github.com/locker/locker"
+	"github.com/locker/locker/internal/backend"
+)
+
+// granter is a Store that can run the Get and the Put of an acquire as one request.
+//
+// A Put that is still in flight is harmless once the key has another version; see withdraw. A Grant
+// that is still in flight has yet to read the version, so it must first be barred.
+type granter interface {
+	// Grant reads the key, and returns what Get would as seen. If the key is free, it may replace
+	// exactly that version with a lease whose token is seen.nextToken(), and then returns the new
+	// version. Otherwise the version is empty.
+	//
+	// It returns errors.ErrUnsupported if it sent nothing and Get should be used. It MUST do so if
+	// g.Finished returns true, and MUST call that only when a Bar would already cover the request.
+	Grant(ctx context.Context, g backend.Grant) (seen Entry, _ Version, _ error)
+
+	// Bar makes sure that no earlier Grant with g.ID writes the key, unless it has already read it.
+	// It sends nothing if they have all had a reply.
+	Bar(ctx context.Context, g backend.Grant) error
+}
+
+// errReadFirst means that an attempt to grant in one step has decided nothing.
+var errReadFirst = errors.New("the key must be read")
+
+// grantInOneStep is like a read followed by decide, if the store is a granter.
+func (a *acquisition) grantInOneStep(ctx context.Context, lease *locker.Lease) error {
+	store, ok := a.store.(granter)
+	if !ok {
+		return errReadFirst
+	}
+	g := backend.Grant{Key: lease.Key, ID: lease.ID, Holder: lease.Holder, TTL: lease.TTL}
+	g.Finished = func() bool { return a.finished.Has(g.ID) }
+	err := within(ctx, attemptTimeout, func(ctx context.Context) error {
+		start := time.Now()
+		seen, version, err := store.Grant(ctx, g)
+		switch {
+		case errors.Is(err, errors.ErrUnsupported):
+			return errReadFirst
+		case err != nil:
+			a.wrote = a.wrote || !errors.Is(err, locker.ErrRefused)
+			return err
+		case version == "":
+			return a.decide(ctx, lease, seen)
+		}
+		a.wakeCollector()
+		a.seen, a.wrote = seen, true
+		lease.Token = seen.nextToken()
+		noteWrite(lease, version, start)
+		return nil
+	})
+	switch {
+	case errors.Is(err, ErrTransient):
+		if err := a.bar(ctx, lease.ID); err != nil {
+			return err
+		}
+		return errReadFirst
+	case errors.Is(err, ErrConflict):
+		return errReadFirst
+	}
+	return err
+}
+
+// bar stops the one-step grants of a request that are still in flight.
+func (b *Backend) bar(ctx context.Context, id string) error {
+	store, ok := b.store.(granter)
+	if !ok {
+		return nil
+	}
+	return store.Bar(ctx, backend.Grant{ID: id})
+}

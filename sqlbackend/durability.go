@@ -1,0 +1,81 @@
+package sqlbackend
+
+import (
+	"context"
+	"log/slog"
+	"slices"
+	"strings"
+	"sync"
+	"time"
+)
+
+// On PostgreSQL, a write commits with the server's current default of synchronous_commit. A session of
+// the application's pool cannot lower that, but an operator can, as when a standby has died.
+
+// commitLevels are the values of synchronous_commit, strongest first.
+var commitLevels = []string{"remote_apply", "on", "remote_write", "local", "off"}
+
+func isWeaker(level, than string) bool {
+	return slices.Index(commitLevels, level) > slices.Index(commitLevels, than)
+}
+
+// useDefaultLevel gives the transaction the default synchronous_commit, and yields it.
+const useDefaultLevel = "set_config('synchronous_commit', NULL, true)"
+
+// commitCondition returns a condition that is always true, and sets the transaction's level.
+func commitCondition(server settings) string {
+	level := server.commitLevel()
+	switch {
+	case server.followsDefault():
+		return "(current_setting('synchronous_commit') = 'remote_apply' OR " + useDefaultLevel + " IS NOT NULL)"
+	case !server.durable():
+		return "true"
+	}
+	enough := strings.Join(commitLevels[:slices.Index(commitLevels, level)+1], "', '")
+	return "(current_setting('synchronous_commit') IN ('" + enough + "') OR " +
+		"set_config('synchronous_commit', '" + level + "', true) IS NOT NULL)"
+}
+
+// followsDefault reports whether writes follow the default level. They do not if the application has
+// asked for a stronger one on its own sessions, which is then kept.
+func (s settings) followsDefault() bool {
+	return s.isPostgres() && s.commitLevel() == s["default_commit"]
+}
+
+// stopWaitingForStandby ends the waits for a standby of the statements that start with $1, if the default
+// no longer asks for one. A reload does not end them, so they would keep their slots and their rows.
+// They have already committed on this server, and succeed.
+const stopWaitingForStandby = `SELECT pg_cancel_backend(pid) FROM pg_stat_activity
+	WHERE wait_event = 'SyncRep' AND strpos(query, $1) = 1 AND ` + useDefaultLevel + ` IN ('local', 'off')`
+
+// forgetDrop is how long writes must have been durable again before another drop is reported. Sessions
+// can disagree for a while, because some changes of the default apply only to new ones.
+const forgetDrop = time.Minute
+
+// durability reports when writes commit with a weaker level than at the start.
+type durability struct {
+	logger *slog.Logger
+	atOpen string
+
+	mu       sync.Mutex
+	reported string    // the level in the last warning
+	lastSeen time.Time // when a weaker level was last used
+}
+
+func (d *durability) observe(ctx context.Context, level string) {
+	if isWeaker(level, d.atOpen) && d.isNews(level) {
+		d.logger.WarnContext(ctx, "durability has dropped: the server's synchronous_commit was lowered, so a failover or crash can free locks",
+			"backend", string(Postgres), "was", d.atOpen, "now", level)
+	}
+}
+
+func (d *durability) isNews(level string) bool {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	news := time.Since(d.lastSeen) > forgetDrop || isWeaker(level, d.reported)
+	if news {
+		d.reported = level
+	}
+	d.lastSeen = time.Now()
+	return news
+}

@@ -1,0 +1,90 @@
+package sqlbackend
+
+import (
+	"regexp"
+	"strconv"
+	"strings"
+)
+
+// Writes skip a row that another transaction has locked, and report it as unchanged. A statement that
+// waited for it would keep a slot and, in a batch, the rows of other locks. casbackend tries again
+// after a pause.
+
+// rowAccess says how a statement reaches the rows that it writes.
+type rowAccess int
+
+const (
+	waitForRows  rowAccess = iota // the server has no SKIP LOCKED, or its replicas would skip other rows
+	skipPostgres                  // a subquery locks the rows
+	skipMySQL                     // a derived table does: a subquery cannot read the table that is written
+)
+
+var mysqlVersion = regexp.MustCompile(`^(\d+)\.(\d+)\.`)
+
+func (s settings) rowAccess() rowAccess {
+	switch {
+	case s.isPostgres():
+		return skipPostgres
+	case s.mysqlSkipsLocked() && !s.replicatesStatements():
+		return skipMySQL
+	}
+	return waitForRows
+}
+
+// mysqlSkipsLocked reports whether the server is at least MySQL 8.0 or MariaDB 10.6.
+func (s settings) mysqlSkipsLocked() bool {
+	version := s["version"]
+	numbers := mysqlVersion.FindStringSubmatch(version)
+	if numbers == nil || strings.Contains(version, "tidb") || strings.Contains(version, "vitess") {
+		return false
+	}
+	major, _ := strconv.Atoi(numbers[1]) // they are digits
+	minor, _ := strconv.Atoi(numbers[2])
+	if strings.Contains(version, "mariadb") {
+		return major > 10 || major == 10 && minor >= 6
+	}
+	return major >= 8
+}
+
+// unlockedMySQLRows joins the table to those of the selected rows that could be locked. The LIMIT keeps
+// MySQL from merging the derived table, which would drop SKIP LOCKED.
+func unlockedMySQLRows(rows string) string {
+	return `(SELECT lock_key AS unlocked FROM {table} {byKey} WHERE ` + rows + ` {limit} FOR UPDATE SKIP LOCKED) selected
+		STRAIGHT_JOIN {table} {byKey} ON lock_key = unlocked`
+}
+
+// allowJoin is needed because MariaDB's sql_safe_updates rejects a scan of the derived table.
+const allowJoin = `/*M! SET STATEMENT sql_safe_updates = 0 FOR */ `
+
+// update returns the template of an UPDATE of the rows that meet a condition. The arguments of the
+// condition come first only with skipMySQL; see updateArgs.
+func (a rowAccess) update(set, rows string) string {
+	switch a {
+	case skipPostgres:
+		return `UPDATE {table} SET ` + set + ` WHERE {mayWrite} AND
+			lock_key = ANY(ARRAY(SELECT lock_key FROM {table} WHERE ` + rows + ` FOR UPDATE SKIP LOCKED))`
+	case skipMySQL:
+		return allowJoin + `UPDATE ` + unlockedMySQLRows(rows) + ` SET ` + set + ` WHERE {mayWrite}`
+	}
+	return `UPDATE {table} {byKey} SET ` + set + ` WHERE ` + rows + ` AND {mayWrite}`
+}
+
+// updateArgs returns the arguments of a statement from update.
+func (a rowAccess) updateArgs(set, rows []any) []any {
+	if a == skipMySQL {
+		return append(rows, set...)
+	}
+	return append(set, rows...)
+}
+
+// delete returns the template of a DELETE of the rows that meet a condition.
+func (a rowAccess) delete(rows string) string {
+	switch a {
+	case skipPostgres:
+		return `DELETE FROM {table} WHERE {mayWrite} AND
+			lock_key = ANY(ARRAY(SELECT lock_key FROM {table} WHERE ` + rows + ` FOR UPDATE SKIP LOCKED))`
+	case skipMySQL:
+		return allowJoin + `DELETE {table} FROM ` + unlockedMySQLRows(rows) + ` WHERE {mayWrite}`
+	}
+	return `DELETE FROM {table} WHERE ` + rows + ` AND {mayWrite} {limit}`
+}

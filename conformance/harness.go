@@ -57,6 +57,9 @@ type Harness struct {
 	// StrictLoad turns the warnings of the checks named load-* into failures. They verify that the
 	// backend adds no load during a stall, recovers from silent connections and starves no client.
 	StrictLoad bool
+	// StrictRoutine turns the warnings of the checks named routine-* into failures. They verify that
+	// a stale connection or one reset request fails no call and costs no lock.
+	StrictRoutine bool
 	// Frugal makes the checks that use up to hundreds of keys use only a few, for a server that is shared
 	// or bills each request. They then find fewer faults in how a backend names keys and bears load.
 	Frugal bool
@@ -108,22 +111,24 @@ func (h Harness) internal() checks.Harness {
 		cluster.Members = append(cluster.Members, checks.Server(member))
 	}
 	return checks.Harness{
-		Open:       opener(h.Open),
-		TTL:        h.TTL,
-		AtOnce:     h.AtOnce,
-		Expire:     h.Expire,
-		EndWait:    h.EndWait,
-		Small:      opener(h.Small),
-		Server:     checks.Server(h.Server),
-		Cluster:    cluster,
-		Process:    h.Process,
-		Leftovers:  h.Leftovers,
-		SeedToken:  h.SeedToken,
-		Artifacts:  h.Artifacts,
-		Soak:       h.Soak,
-		Records:    h.Records,
-		StrictLoad: h.StrictLoad,
-		Frugal:     h.Frugal,
+		Open:      opener(h.Open),
+		TTL:       h.TTL,
+		AtOnce:    h.AtOnce,
+		Expire:    h.Expire,
+		EndWait:   h.EndWait,
+		Small:     opener(h.Small),
+		Server:    checks.Server(h.Server),
+		Cluster:   cluster,
+		Process:   h.Process,
+		Leftovers: h.Leftovers,
+		SeedToken: h.SeedToken,
+		Artifacts: h.Artifacts,
+		Soak:      h.Soak,
+		Records:   h.Records,
+		Frugal:    h.Frugal,
+
+		StrictLoad:    h.StrictLoad,
+		StrictRoutine: h.StrictRoutine,
 	}
 }
 

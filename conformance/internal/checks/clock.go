@@ -20,7 +20,7 @@ func (s *suite) run(ctx context.Context, r check) Result {
 	for try := 1; ; try++ {
 		stop := s.watchMachine()
 		result := s.once(ctx, r)
-		if r.advisory && !s.StrictLoad && result.Outcome == Failed && !result.Class.Safety() {
+		if s.onlyWarns(r) && result.Outcome == Failed && !result.Class.Safety() {
 			warning, _, _ := strings.Cut(result.firstMessage, "\n")
 			result.Outcome, result.Class, result.timing = Passed, 0, false
 			result.Warning = strings.TrimSuffix(warning, ":")

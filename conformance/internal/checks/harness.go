@@ -30,8 +30,9 @@ type Harness struct {
 	Artifacts   string
 	Soak        time.Duration
 	Records     bool
-	StrictLoad  bool
 	Frugal      bool
+
+	StrictLoad, StrictRoutine bool
 }
 
 // Server mirrors conformance.Server.

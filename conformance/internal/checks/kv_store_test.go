@@ -9,6 +9,7 @@ import (
 	"path"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/locker/locker"
@@ -31,6 +32,7 @@ type kvStore struct {
 	close   context.CancelFunc
 	running sync.WaitGroup
 	cache   sync.Map
+	broken  atomic.Bool // a connection has failed
 }
 
 type kvConn struct {
@@ -179,6 +181,9 @@ func (s *kvStore) call(ctx context.Context, req kvRequest) (kvReply, error) {
 
 // roundTrip returns the connection to put back into the pool.
 func (s *kvStore) roundTrip(conn *kvConn, req kvRequest, reply *kvReply) (_ *kvConn, err error) {
+	if s.bug == staysBroken && s.broken.Load() {
+		return conn, net.ErrClosed
+	}
 	if conn == nil {
 		ctx, cancel := context.WithTimeout(s.open, kvTimeout)
 		defer cancel()
@@ -196,6 +201,7 @@ func (s *kvStore) roundTrip(conn *kvConn, req kvRequest, reply *kvReply) (_ *kvC
 		err = conn.exchange(req, reply)
 	}
 	if err != nil {
+		s.broken.Store(true)
 		conn.stop()
 		return nil, errors.Join(err, conn.Close())
 	}

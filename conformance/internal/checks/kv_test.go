@@ -59,6 +59,7 @@ const (
 
 	unboundedPool storeBug = "unbounded-pool"
 	waitsForever  storeBug = "waits-forever"
+	staysBroken   storeBug = "stays-broken"
 )
 
 // recordLifetime is longer than a run without Soak watches a lease.
@@ -101,6 +102,9 @@ var plantedStoreBugs = []struct {
 	{unboundedPool, "load-stall", Hygiene, "connections, want at most 32"},
 	{unboundedPool, "load-timeouts", Hygiene, "connections, want at most 32"},
 	{waitsForever, "load-silent-connections", Liveness, "calls still fail"},
+	{staysBroken, "routine-closed-connections", Liveness, "although the server is healthy"},
+	{staysBroken, "routine-forgotten-connections", Liveness, "although the server is healthy"},
+	{staysBroken, "routine-reset-request", Liveness, "although the server is healthy"},
 }
 
 func kvHarness(t *testing.T, bug storeBug) Harness {
@@ -124,7 +128,7 @@ func TestPlantedStoreBugsAreCaught(t *testing.T) {
 		t.Run(string(planted.bug)+"/"+planted.check, func(t *testing.T) {
 			t.Parallel()
 			h := kvHarness(t, planted.bug)
-			h.StrictLoad, h.Soak = true, recordLifetime+2*time.Second
+			h.StrictLoad, h.StrictRoutine, h.Soak = true, true, recordLifetime+2*time.Second
 			if planted.bug == comparesContent {
 				h.TTL = 4 * time.Second // the renewal must start in the last eighth of the TTL
 			}

@@ -33,6 +33,7 @@ func allChecks() []check {
 		recordChecks,
 		hygieneChecks,
 		loadChecks,
+		routineChecks,
 	)
 }
 

@@ -42,8 +42,12 @@ type Result struct {
 func (r Result) String() string {
 	seen := strings.ReplaceAll(strings.TrimRight(r.Seen, "\n"), "\n", "\n\t")
 	if r.Warning != "" {
-		return fmt.Sprintf("%s passed with a warning (Harness.StrictLoad makes it a failure)\n\tclause: %s\n\tseen:   %s",
-			r.Name, r.Clause, seen)
+		field := "StrictLoad"
+		if strings.HasPrefix(r.Name, "routine-") {
+			field = "StrictRoutine"
+		}
+		return fmt.Sprintf("%s passed with a warning (Harness.%s makes it a failure)\n\tclause: %s\n\tseen:   %s",
+			r.Name, field, r.Clause, seen)
 	}
 	if r.Outcome != Failed {
 		return fmt.Sprintf("%s %v: %s", r.Name, r.Outcome, seen)

@@ -29,11 +29,30 @@ type check struct {
 	long       bool   // takes several TTLs: starts before the others
 	run        func(t *trial)
 
-	soaks    bool // runs for Harness.Soak, which extends its watchdog
-	advisory bool // a load check: only a safety violation fails it, unless StrictLoad is set
+	soaks    bool   // runs for Harness.Soak, which extends its watchdog
+	advisory advice // if set, only a safety violation fails it, unless the harness is strict
 
 	background bool            // mostly idle: takes no slot, and runs alongside the concurrent checks
 	othersDone <-chan struct{} // set for a background check; closed when those have finished
+}
+
+// advice is a group of checks that a safe backend can fail.
+type advice uint8
+
+const (
+	loadAdvice advice = iota + 1
+	routineAdvice
+)
+
+// onlyWarns reports whether the check's failures are warnings with this harness.
+func (h Harness) onlyWarns(r check) bool {
+	switch r.advisory {
+	case loadAdvice:
+		return !h.StrictLoad
+	case routineAdvice:
+		return !h.StrictRoutine
+	}
+	return false
 }
 
 // need is a set of optional parts of a Harness.
@@ -102,7 +121,7 @@ func work(checks []check, limit int, run func(check)) {
 	for _, r := range checks {
 		switch {
 		case r.alone || r.disruptive:
-		case r.advisory && limit > 0:
+		case r.advisory == loadAdvice && limit > 0:
 			loads = append(loads, r)
 		case r.background:
 			r.othersDone = othersDone

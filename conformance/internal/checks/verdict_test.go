@@ -393,7 +393,7 @@ func TestLoadChecksWarnUnlessStrict(t *testing.T) {
 	} {
 		s := newTestSuite(t, memory())
 		s.StrictLoad = c.strict
-		r := s.run(t.Context(), check{name: "load", advisory: true, run: func(t *trial) {
+		r := s.run(t.Context(), check{name: "load", advisory: loadAdvice, run: func(t *trial) {
 			t.Errorf(c.class, "too much:\ndetails")
 		}})
 		saw(t, r, c.outcome, "details")
@@ -401,4 +401,17 @@ func TestLoadChecksWarnUnlessStrict(t *testing.T) {
 			t.Errorf("%+v: the summary is %q", c, got)
 		}
 	}
+}
+
+// A harness that is strict about load must not start to fail because of the routine checks.
+func TestRoutineChecksWarnUnlessStrict(t *testing.T) {
+	t.Parallel()
+	failing := check{name: "routine-event", advisory: routineAdvice, run: func(t *trial) { t.Errorf(Liveness, "refused") }}
+	s := newTestSuite(t, memory())
+	s.StrictLoad = true
+	if r := s.run(t.Context(), failing); r.Outcome != Passed || !strings.Contains(r.String(), "Harness.StrictRoutine") {
+		t.Errorf("got %v, want a warning that names StrictRoutine", r)
+	}
+	s.StrictRoutine = true
+	saw(t, s.run(t.Context(), failing), Failed, "refused")
 }

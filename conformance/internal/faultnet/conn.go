@@ -30,6 +30,7 @@ type conn struct {
 	silent     bool  // the server has closed the connection
 	replied    bool  // the server has sent something since Land
 	silenced   bool  // by Silence, until Heal
+	forgotten  bool  // by Forget
 	swallow    chan struct{}
 
 	readBy, writeBy       time.Time
@@ -109,6 +110,9 @@ func (c *conn) Write(b []byte) (int, error) {
 		c.label = n.labelBy(b)
 	}
 	n.countRequest(b)
+	if c.resetsOnWrite() {
+		return len(b), nil // as on a socket, the next read or write fails
+	}
 	c.queued += len(b)
 	c.up = append(c.up, &packet{
 		flight: n.takeOff(c.label, true, c.changed), data: append([]byte(nil), b...), swallow: n.swallow,

@@ -44,6 +44,7 @@ type Network struct {
 type faults struct {
 	cut, hung, held bool
 	repliesHeld     bool
+	resetNext       bool
 	cutLabels       map[string]bool
 	up, down        time.Duration
 }

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/locker/locker"
+	"github.com/locker/locker/internal/backend"
 	"github.com/locker/locker/redisbackend/internal/script"
 	"github.com/locker/locker/redisbackend/internal/topology"
 )
@@ -20,11 +21,21 @@ func (b *Backend) administer(ctx context.Context, op, key string, call func(cont
 // Inspect implements [locker.Inspector].
 func (b *Backend) Inspect(ctx context.Context, key string) (h locker.Holding, err error) {
 	err = b.administer(ctx, "inspect", key, func(ctx context.Context) error {
-		h, err = b.inspect(ctx, key)
+		h, err = inspectValid(ctx, key, b.inspect)
 		return err
 	})
 	return h, err
 }
+
+// inspectValid reports an invalid key as free, without asking a server.
+func inspectValid(ctx context.Context, key string, inspect inspectFunc) (locker.Holding, error) {
+	if !isValid(key) {
+		return locker.Holding{Key: key}, nil
+	}
+	return inspect(ctx, key)
+}
+
+func isValid(key string) bool { return backend.CheckKey(key) == nil }
 
 func (b *Backend) inspect(ctx context.Context, key string) (locker.Holding, error) {
 	res, err := b.do(ctx, b.core.store.Inspect(key))
@@ -44,16 +55,22 @@ func (b *Backend) inspect(ctx context.Context, key string) (locker.Holding, erro
 // Inspect implements [locker.Inspector]. It returns what a majority of the servers report.
 func (r *Redlock) Inspect(ctx context.Context, key string) (h locker.Holding, err error) {
 	err = r.core.run(ctx, "inspect", key, func(ctx context.Context) error {
-		h, err = r.group.Inspect(ctx, key)
+		h, err = inspectValid(ctx, key, r.group.Inspect)
 		return err
 	})
 	return h, err
 }
 
+// InspectsFor reports whether i is this Redlock, and not a wrapper that may change its keys.
+func (r *Redlock) InspectsFor(i locker.Inspector) bool { return i == locker.Inspector(r) }
+
 // Break implements [locker.Breaker]. A connected holder is notified at once.
 func (b *Backend) Break(ctx context.Context, held locker.Holding) error {
 	stray := false
 	return b.administer(ctx, "break", held.Key, func(ctx context.Context) error {
+		if err := backend.CheckBreak(held); err != nil {
+			return err
+		}
 		res, err := b.do(ctx, b.core.store.Break(held.Key, "", held.Token).Declare(held.ID))
 		switch stray = stray || res.Stray; {
 		case err != nil || res.Status == script.OK:
@@ -67,7 +84,12 @@ func (b *Backend) Break(ctx context.Context, held locker.Holding) error {
 
 // Break implements [locker.Breaker]. A connected holder is notified at once.
 func (r *Redlock) Break(ctx context.Context, held locker.Holding) error {
-	return r.core.run(ctx, "break", held.Key, func(ctx context.Context) error { return r.group.Break(ctx, held) })
+	return r.core.run(ctx, "break", held.Key, func(ctx context.Context) error {
+		if err := backend.CheckBreak(held); err != nil {
+			return err
+		}
+		return r.group.Break(ctx, held)
+	})
 }
 
 // Forget makes the server drop an unused lock's last token after 15 seconds instead of
@@ -75,6 +97,9 @@ func (r *Redlock) Break(ctx context.Context, held locker.Holding) error {
 // The error matches [locker.ErrHeld] if the lock has a holder or waiters.
 func (b *Backend) Forget(ctx context.Context, key string) error {
 	return b.administer(ctx, "forget", key, func(ctx context.Context) error {
+		if !isValid(key) {
+			return nil
+		}
 		res, err := b.do(ctx, b.core.store.Forget(key))
 		if err == nil && res.Status != script.OK {
 			return &locker.HeldError{Key: key}
@@ -86,7 +111,12 @@ func (b *Backend) Forget(ctx context.Context, key string) error {
 // Forget is like [Backend.Forget]. A server that is unreachable keeps the token for the full
 // retention.
 func (r *Redlock) Forget(ctx context.Context, key string) error {
-	return r.core.run(ctx, "forget", key, func(ctx context.Context) error { return r.group.Forget(ctx, key) })
+	return r.core.run(ctx, "forget", key, func(ctx context.Context) error {
+		if !isValid(key) {
+			return nil
+		}
+		return r.group.Forget(ctx, key)
+	})
 }
 
 // Review implements [locker.Reviewer]. It covers eviction, persistence, permissions and replicas.

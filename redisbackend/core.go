@@ -72,6 +72,11 @@ func (c *core) start(ctx context.Context, s servers) error {
 		c.caps.EarlyFree |= locker.EarlyFreeEviction
 		c.logger.WarnContext(ctx, risk.Message, "backend", c.caps.Backend)
 	}
+	if c.examiner.Redlock {
+		for _, absent := range report.Absent() {
+			c.logger.WarnContext(ctx, absent.Message, "backend", c.caps.Backend)
+		}
+	}
 	if report.NeedsPinning() {
 		c.store.Pin()
 	}
@@ -114,10 +119,11 @@ func (c *core) wrap(ctx context.Context, op, key string, err error) error {
 }
 
 func (c *core) close() {
-	if c.gate.Close() {
+	wasOpen := c.gate.Close()
+	c.gate.Wait() // first, so that a subscription can finish its handshake
+	if wasOpen {
 		c.servers.Close()
 	}
-	c.gate.Wait()
 }
 
 // grant is the State of a lease.

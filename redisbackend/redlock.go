@@ -67,8 +67,9 @@ type Redlock struct {
 // NewRedlock returns a Redlock on the servers of the given clients. It copies their settings and
 // makes its own connections, so it neither uses nor closes the clients.
 //
-// NewRedlock contacts the servers. It fails if a majority is unreachable, if two clients lead to the
-// same server, or if locks cannot work on one of them.
+// NewRedlock contacts the servers. It logs a warning if a minority is unreachable, rejects the login
+// or is a replica. It fails if a majority does, if two clients lead to the same server, or if locks
+// cannot work on one of them for another reason.
 func NewRedlock(ctx context.Context, clients []*redis.Client, opts RedlockOptions) (*Redlock, error) {
 	configs := make([]transport.Config, len(clients))
 	for i, client := range clients {

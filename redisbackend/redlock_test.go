@@ -53,26 +53,28 @@ func TestRedlockRefusesWrongServers(t *testing.T) {
 	group := servertest.RedisServers(t, 3)
 	addr := func(i int) string { return group.Members[i].Addr }
 	forgetful := start(t, "--appendonly", "no")
+	down := start(t)
+	servertest.Must(t, down.Kill(t.Context()))
 	replica := start(t, "--replicaof", strings.ReplaceAll(addr(0), ":", " "))
 	_, port, _ := strings.Cut(addr(0), ":")
 	for name, c := range map[string]struct{ url, want string }{
-		"one":                 {"redlock://h1", "for one server, write redis://"},
-		"none":                {"redlock://", "names no servers"},
-		"two":                 {"redlock://h1,h2", "need 3, 5 or 7 servers, not 2"},
-		"four":                {"redlock://h1,h2,h3,h4", "need 3, 5 or 7 servers, not 4"},
-		"nine":                {"redlock://a,b,c,d,e,f,g,h,i", "need 3, 5 or 7"},
-		"twice":               {"redlock://h1,h2:6379,h2", "the server h2:6379 is named twice"},
-		"the same, otherwise": {"redlock://" + addr(0) + "," + addr(1) + ",localhost:" + port, "two addresses lead to the same server"},
-		"a replica":           {"redlock://" + addr(0) + "," + addr(1) + "," + replica.Addr, "read-only replica"},
-		"not durable":         {"redlock://" + addr(0) + "," + addr(1) + "," + forgetful.Addr + "?durable=true", "needs appendonly yes"},
-		"an empty host":       {"redlock://h1,h2,:6379", "empty host name"},
-		"a scheme within":     {"redlock://h1,rediss://h2,h3", "second scheme"},
-		"ca without TLS":      {"redlock://h1,h2,h3?ca=x", "write redlocks://"},
-		"no majority":         {"redlock://" + addr(0) + ",127.0.0.1:1,127.0.0.1:2", "1 of 3 servers can be reached, and 2 are needed"},
-		"short quarantine":    {"redlock://h1,h2,h3?quarantine=10ms", "too short"},
-		"bad parameter":       {"redlock://h1,h2,h3?durable=perhaps", "must be true or false"},
-		"unknown parameter":   {"redlock://u:secret@h1,h2,h3?replicas=2", `unsupported URL parameter "replicas"`},
-		"bad path":            {"redlock://h1,h2,h3/x", "write redlock://host:6379/0"},
+		"one":                            {"redlock://h1", "for one server, write redis://"},
+		"none":                           {"redlock://", "names no servers"},
+		"two":                            {"redlock://h1,h2", "need 3, 5 or 7 servers, not 2"},
+		"four":                           {"redlock://h1,h2,h3,h4", "need 3, 5 or 7 servers, not 4"},
+		"nine":                           {"redlock://a,b,c,d,e,f,g,h,i", "need 3, 5 or 7"},
+		"twice":                          {"redlock://h1,h2:6379,h2", "the server h2:6379 is named twice"},
+		"the same, otherwise":            {"redlock://" + addr(0) + "," + addr(1) + ",localhost:" + port, "two addresses lead to the same server"},
+		"a replica in the only majority": {"redlock://" + addr(0) + "," + down.Addr + "," + replica.Addr, "read-only replica"},
+		"not durable":                    {"redlock://" + addr(0) + "," + addr(1) + "," + forgetful.Addr + "?durable=true", "needs appendonly yes"},
+		"an empty host":                  {"redlock://h1,h2,:6379", "empty host name"},
+		"a scheme within":                {"redlock://h1,rediss://h2,h3", "second scheme"},
+		"ca without TLS":                 {"redlock://h1,h2,h3?ca=x", "write redlocks://"},
+		"no majority":                    {"redlock://" + addr(0) + ",127.0.0.1:1,127.0.0.1:2", "1 of 3 servers can be reached, and 2 are needed"},
+		"short quarantine":               {"redlock://h1,h2,h3?quarantine=10ms", "too short"},
+		"bad parameter":                  {"redlock://h1,h2,h3?durable=perhaps", "must be true or false"},
+		"unknown parameter":              {"redlock://u:secret@h1,h2,h3?replicas=2", `unsupported URL parameter "replicas"`},
+		"bad path":                       {"redlock://h1,h2,h3/x", "write redlock://host:6379/0"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()

@@ -51,6 +51,9 @@ func (r *Redlock) Release(ctx context.Context, lease locker.Lease) error {
 func (c *core) release(ctx context.Context, lease locker.Lease, free func(context.Context, *grant) error) error {
 	return c.run(ctx, "release", lease.Key, func(ctx context.Context) error {
 		if lease.Token == 0 && lease.State == nil {
+			if !isValid(lease.Key) { // Acquire has refused it, so there is nothing to undo
+				return nil
+			}
 			return free(ctx, nil)
 		}
 		g, err := c.grantOf(lease)

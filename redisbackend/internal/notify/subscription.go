@@ -54,12 +54,15 @@ func (s Subscription) Run(ctx context.Context) {
 
 // listen serves one connection until it fails.
 func (s Subscription) listen(ctx context.Context) (subscribed bool, _ error) {
-	sub, err := s.Source.Subscribe(ctx, s.Channel)
+	// Until the server has replied, closing the connection would leave a command in flight.
+	subscribing, done := transport.Linger(ctx)
+	defer done()
+	sub, err := s.Source.Subscribe(subscribing, s.Channel)
 	if err != nil {
 		return false, err
 	}
 	defer sub.Close()
-	defer context.AfterFunc(ctx, sub.Close)()
+	defer context.AfterFunc(subscribing, sub.Close)()
 	// A canceled context keeps go-redis from reconnecting by itself, without a backoff.
 	noRedial, cancel := context.WithCancel(ctx)
 	cancel()
@@ -80,6 +83,7 @@ func (s Subscription) listen(ctx context.Context) (subscribed bool, _ error) {
 		switch msg := msg.(type) {
 		case *redis.Subscription:
 			subscribed = true
+			defer context.AfterFunc(ctx, sub.Close)()
 			s.OnSubscribe(true)
 		case *redis.Message:
 			s.OnMessage(msg.Payload)

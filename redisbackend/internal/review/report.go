@@ -13,7 +13,7 @@ import (
 type Report struct {
 	examiner Examiner
 	servers  []Server
-	missing  int
+	absences []error // why each of the other servers is missing
 }
 
 // NeedsPinning reports whether a server may evict keys that have an expiry, and only those.
@@ -70,13 +70,19 @@ func (r Report) Findings() []locker.Finding {
 	if !r.examiner.Redlock {
 		findings = append(findings, r.topic("replicas", r.replicas)...)
 	}
-	if r.missing > 0 {
-		findings = append(findings, locker.Finding{
-			Topic: "servers", Severity: locker.SeverityWarning,
-			Message: fmt.Sprintf("%d of %d servers did not respond", r.missing, r.missing+len(r.servers)),
-		})
+	return append(findings, r.Absent()...)
+}
+
+// Absent returns a finding if some servers could not be examined.
+func (r Report) Absent() []locker.Finding {
+	if len(r.absences) == 0 {
+		return nil
 	}
-	return findings
+	message := fmt.Sprintf("%d of %d servers did not respond or cannot be used", len(r.absences), len(r.absences)+len(r.servers))
+	for _, reason := range r.absences {
+		message += "; " + reason.Error()
+	}
+	return []locker.Finding{{Topic: "servers", Severity: locker.SeverityWarning, Message: message}}
 }
 
 // topic returns one finding if all servers agree, and otherwise one for each server.

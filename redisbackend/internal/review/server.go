@@ -40,24 +40,50 @@ type Examiner struct {
 	Thorough bool // also try CONFIG GET, SCAN and SUBSCRIBE
 }
 
-// Examine checks the servers. It fails if locks cannot work on one of them, or if too few reply.
+// Examine checks the servers. It fails if too few can be used, or if locks cannot work on one of them.
+// A Redlock server that merely cannot vote counts as one that is down.
 func (e Examiner) Examine(ctx context.Context, nodes []*transport.Node) (Report, error) {
 	need := 1
 	if e.Redlock {
 		need = len(nodes)/2 + 1
 	}
 	servers, errs := transport.Survey[Server]{Ask: e.examine, Need: need}.Run(ctx, nodes)
-	switch err := transport.Permanent(errs); {
+	fatal := errs
+	if e.Redlock && len(servers) >= need {
+		fatal = slices.DeleteFunc(slices.Clone(errs), cannotVote)
+	}
+	switch err := transport.Permanent(fatal); {
 	case err != nil:
 		return Report{}, err
 	case len(servers) >= need:
 		slices.SortFunc(servers, func(a, b Server) int { return cmp.Compare(a.addr, b.addr) })
-		return Report{examiner: e, servers: servers, missing: len(nodes) - len(servers)}, nil
+		return Report{examiner: e, servers: servers, absences: absences(nodes, servers, errs)}, nil
 	case e.Redlock:
 		return Report{}, fmt.Errorf("%d of %d servers can be reached, and %d are needed: %w",
 			len(servers), len(nodes), need, transport.Join(errs))
 	}
 	return Report{}, transport.Join(errs)
+}
+
+// cannotVote reports whether err keeps a Redlock server out of every vote, and so endangers no lock.
+// Each new connection makes the same checks, so the server is used again once it is repaired.
+func cannotVote(err error) bool {
+	return transport.IsLoginFailure(err) || strings.Contains(err.Error(), "the server is a read-only replica")
+}
+
+// absences returns the reason for each node that is not among servers.
+func absences(nodes []*transport.Node, servers []Server, errs []error) (reasons []error) {
+	for _, n := range nodes {
+		if slices.ContainsFunc(servers, func(s Server) bool { return s.addr == n.Addr }) {
+			continue
+		}
+		reason := n.Blame(transport.ErrTimeout)
+		if i := slices.IndexFunc(errs, n.Blamed); i >= 0 {
+			reason = errs[i]
+		}
+		reasons = append(reasons, reason)
+	}
+	return reasons
 }
 
 func (e Examiner) examine(ctx context.Context, n *transport.Node) (Server, error) {

@@ -55,6 +55,12 @@ func (c Call) StateOnly() Call {
 	return c
 }
 
+// Alone returns the call with a script to itself.
+func (c Call) Alone() Call {
+	c.alone = true
+	return c
+}
+
 // Ungroup turns off [Store.SetGrouped] for the call's Store.
 func (c Call) Ungroup() { c.store.SetGrouped(false) }
 
@@ -62,7 +68,8 @@ func (c Call) Ungroup() { c.store.SetGrouped(false) }
 func (c Call) Joins(other Call) bool {
 	_, sha := c.Script()
 	_, otherSHA := other.Script()
-	return sha == otherSHA && len(c.Keys) == len(other.Keys) && !c.alone && c.store.grouped.Load()
+	alike := sha == otherSHA && len(c.Keys) == len(other.Keys)
+	return alike && !c.alone && !other.alone && c.store.grouped.Load()
 }
 
 // Command returns the command for calls that join each other, with the layout of calls.lua.

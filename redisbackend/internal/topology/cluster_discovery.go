@@ -134,7 +134,7 @@ func (c *cluster) adopt(known, found *layout) {
 		importing := !slices.Contains(known.addrs, addr) && time.Since(m.used) < maxRefresh
 		if !slices.Contains(found.addrs, addr) && !importing {
 			delete(c.members, addr)
-			m.Close()
+			m.Abort()
 		}
 	}
 }

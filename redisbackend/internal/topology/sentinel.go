@@ -141,7 +141,7 @@ func (s *sentinel) adopt(view sentinelView, supersedes int) {
 		if s.primary.Addr == view.primary {
 			return
 		}
-		s.primary.Close()
+		s.primary.Abort()
 	}
 	s.primary = transport.Dial(s.cfg.At(view.primary))
 }
@@ -182,7 +182,25 @@ func (s *sentinel) Do(ctx context.Context, calls ...script.Call) []transport.Res
 	primary, _ := s.current()
 	results := primary.Do(ctx, calls...)
 	s.refresh.check(primary, results[0])
+	if successor, _ := s.current(); successor != primary {
+		repeatOn(ctx, successor, calls, results)
+	}
 	return results
+}
+
+// repeatOn repeats the calls that a failover has interrupted, and replaces their results.
+func repeatOn(ctx context.Context, successor *transport.Node, calls []script.Call, results []transport.Result) {
+	repeats := make(map[int]*transport.Request)
+	for i, res := range results {
+		if errors.Is(res.Err, locker.ErrUnavailable) {
+			repeats[i] = &successor.Start(ctx, calls[i])[0]
+		}
+	}
+	for i, request := range repeats {
+		res := request.Wait()
+		res.Stray = res.Stray || results[i].Stray
+		results[i] = res
+	}
 }
 
 func (s *sentinel) Owner(string) string {
@@ -204,10 +222,10 @@ func (s *sentinel) Failover() Failover { return Failover{Automatic: true, Candid
 
 func (s *sentinel) Close() {
 	s.gate.Close()
+	s.gate.Wait()
 	for _, n := range s.sentinels {
 		n.Close()
 	}
-	s.gate.Wait()
 	if primary, _ := s.current(); primary != nil {
 		primary.Close()
 	}

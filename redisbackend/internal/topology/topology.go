@@ -17,7 +17,8 @@ import (
 // Router sends each call to the primary that has its key.
 type Router interface {
 	notify.Source
-	// Do makes the calls and returns their results. It follows redirects, but does not retry.
+	// Do makes the calls and returns their results. It follows redirects and failovers, but does not
+	// wait for the end of an outage.
 	Do(ctx context.Context, calls ...script.Call) []transport.Result
 	// Owner returns the address of the primary that has a key, as far as it is known.
 	Owner(key string) string

@@ -53,14 +53,15 @@ type batcher struct {
 	mu         sync.Mutex
 	queues     [script.CleanUp + 1][]*Request
 	idle       []link
-	workers    int       // each has a connection or is opening one
-	inFlight   int       // requests
-	connecting int       // workers without a connection
-	starting   bool      // a worker with a connection is about to take a batch
-	wanted     bool      // a request has arrived since the last worker started
-	failed     bool      // the latest attempt to connect
-	progress   time.Time // when a batch was last sent, or a worker started
-	waiting    time.Time // since when a reply is awaited and none has come; zero if none is
+	workers    int           // each has a connection or is opening one
+	inFlight   int           // requests
+	connecting int           // workers without a connection
+	starting   bool          // a worker with a connection is about to take a batch
+	wanted     bool          // a request has arrived since the last worker started
+	failed     bool          // the latest attempt to connect
+	progress   time.Time     // when a batch was last sent, or a worker started
+	waiting    time.Time     // since when a reply is awaited and none has come; zero if none is
+	drained    chan struct{} // made by drain, and closed when no worker is left
 	timer      *time.Timer
 	timerAt    time.Time // zero if the timer is stopped
 }
@@ -78,7 +79,7 @@ func (b *batcher) add(requests []Request) {
 	now := time.Now()
 	for i := range requests {
 		r := &requests[i]
-		r.queue, r.added = b, now
+		r.queue, r.added, r.sendBy = b, now, now.Add(b.timeout)
 		b.queues[r.call.Priority] = append(b.queues[r.call.Priority], r)
 	}
 	b.wanted = true
@@ -88,7 +89,7 @@ func (b *batcher) add(requests []Request) {
 // dispatch starts a worker if the rules allow it, and keeps the timer set while requests wait. The
 // caller holds mu, as for all methods down to take.
 func (b *batcher) dispatch(now time.Time) {
-	if b.gate.Context().Err() != nil {
+	if b.drained != nil || b.gate.Context().Err() != nil {
 		b.drop(errClosed, everything)
 	}
 	if b.starting || b.queued() == 0 {
@@ -200,7 +201,7 @@ func (b *batcher) tick() {
 	defer b.mu.Unlock()
 	now := time.Now()
 	b.timerAt = time.Time{}
-	b.drop(ErrTimeout, func(r *Request) bool { return r.ctx.Err() != nil || now.Sub(r.added) > b.timeout })
+	b.drop(ErrTimeout, func(r *Request) bool { return r.ctx.Err() != nil || now.After(r.sendBy) })
 	b.dispatch(now)
 }
 
@@ -233,6 +234,9 @@ func (b *batcher) work(l link) {
 	}
 	if b.workers--; b.workers == 0 {
 		b.waiting = time.Time{}
+		if b.drained != nil {
+			close(b.drained) // no worker starts any more
+		}
 	}
 	b.dispatch(time.Now())
 }
@@ -266,15 +270,43 @@ func (b *batcher) serve(l link) bool {
 	return b.gate.Context().Err() == nil
 }
 
-// requeue puts requests back at the front, in their order.
+// requeue puts requests back at the front, in their order. Even one that has timed out on its
+// connection may wait briefly for another.
 func (b *batcher) requeue(requests []*Request) {
 	var front [len(b.queues)][]*Request
 	for _, r := range requests {
 		r.taken, b.wanted = false, true
+		if soon := time.Now().Add(hungAfter); r.sendBy.Before(soon) {
+			r.sendBy = soon
+		}
 		front[r.call.Priority] = append(front[r.call.Priority], r)
 	}
 	for p := range front {
 		b.queues[p] = slices.Insert(b.queues[p], 0, front[p]...)
+	}
+}
+
+// drain fails the queued requests and all later ones. It then waits for those in flight, until the
+// server has been silent for slowReply.
+func (b *batcher) drain() {
+	b.mu.Lock()
+	if b.drained == nil {
+		b.drained = make(chan struct{})
+	}
+	b.drop(errClosed, everything)
+	busy, grace := b.workers > 0, slowReply
+	if !b.waiting.IsZero() {
+		grace -= time.Since(b.waiting)
+	}
+	b.mu.Unlock()
+	if !busy {
+		return
+	}
+	timer := time.NewTimer(grace)
+	defer timer.Stop()
+	select {
+	case <-b.drained:
+	case <-timer.C:
 	}
 }
 

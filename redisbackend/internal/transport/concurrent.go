@@ -85,3 +85,17 @@ func Sleep(ctx context.Context, d time.Duration) bool {
 
 // Jitter returns a random duration between d/2 and d.
 func Jitter(d time.Duration) time.Duration { return d/2 + rand.N(d/2) }
+
+// Linger returns a context that ends a moment after ctx, so that a server that is responding can
+// finish a request.
+func Linger(ctx context.Context) (context.Context, context.CancelFunc) {
+	lingering, cancel := context.WithCancel(context.WithoutCancel(ctx))
+	stop := context.AfterFunc(ctx, func() {
+		Sleep(lingering, slowReply)
+		cancel()
+	})
+	return lingering, func() {
+		stop()
+		cancel()
+	}
+}

@@ -24,6 +24,7 @@ type conn struct {
 	client redis.UniversalClient
 	closer func()       // nil for the application's client
 	dials  atomic.Int32 // by go-redis
+	opened time.Time    // before the dial
 }
 
 // spent reports whether go-redis has asked for another socket, because this one was closed or too
@@ -43,6 +44,15 @@ func (n *Node) connect() (link, error) {
 	}
 	ctx, cancel := context.WithTimeout(n.gate.Context(), n.connectTimeout())
 	defer cancel()
+	l, err := n.handshake(ctx)
+	if isBroken(err) || isPassing(err) {
+		l, err = n.handshake(ctx)
+	}
+	return l, err
+}
+
+// handshake makes a connection and checks it.
+func (n *Node) handshake(ctx context.Context) (link, error) {
 	c, client, err := n.dial(ctx)
 	if err != nil {
 		return nil, err
@@ -74,6 +84,7 @@ func (n *Node) dial(ctx context.Context) (*conn, *redis.Client, error) {
 		newClient = redis.NewClient
 	}
 	client := newClient(&opts)
+	opened := time.Now()
 	socket, err := dialSocket(ctx, client.Options()) // NewClient may have changed the address or added TLS
 	if err != nil {
 		_ = client.Close() // it has no connection
@@ -83,7 +94,7 @@ func (n *Node) dial(ctx context.Context) (*conn, *redis.Client, error) {
 		return nil, nil, err
 	}
 	stop := context.AfterFunc(n.gate.Context(), func() { _ = socket.Close() })
-	c := &conn{node: n, client: client, closer: func() {
+	c := &conn{node: n, client: client, opened: opened, closer: func() {
 		stop()
 		_, _ = socket.Close(), client.Close() // whichever comes second fails
 	}}

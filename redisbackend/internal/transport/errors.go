@@ -82,6 +82,25 @@ func isBroken(err error) bool {
 		errors.Is(err, syscall.ECONNRESET) || errors.Is(err, syscall.EPIPE)
 }
 
+// isStale reports whether err may only mean that the connection is out of date: it was closed, or
+// the server's name has moved to another primary.
+func isStale(err error) bool { return isBroken(err) || HasCode(err, "READONLY") }
+
+// isPassing reports whether err is one of the replies after which go-redis tries again.
+func isPassing(err error) bool {
+	return redis.IsMaxClientsError(err) || HasCode(err, "LOADING", "MASTERDOWN", "CLUSTERDOWN", "TRYAGAIN", "NOREPLICAS")
+}
+
+// isKeyDenied reports whether the user may not access one of a command's keys.
+func isKeyDenied(err error) bool {
+	return HasCode(err, "NOPERM") && strings.Contains(err.Error(), "to access")
+}
+
+// IsLoginFailure reports whether the server has rejected the user, or TLS has rejected either side.
+func IsLoginFailure(err error) bool {
+	return HasCode(err, "NOAUTH", "WRONGPASS", "AUTH ") || isTLSFailure(err)
+}
+
 // isTLSFailure goes by the message, because most errors of crypto/tls have no type.
 func isTLSFailure(err error) bool { return containsAny(err.Error(), "tls: ", "x509: ") }
 
@@ -161,6 +180,12 @@ func Explain(err error) error {
 
 // Blame adds the server's address to err.
 func (n *Node) Blame(err error) error { return serverError{n.Addr, err} }
+
+// Blamed reports whether err comes from n's Blame.
+func (n *Node) Blamed(err error) bool {
+	blamed, ok := errors.AsType[serverError](err)
+	return ok && blamed.addr == n.Addr
+}
 
 type serverError struct {
 	addr string

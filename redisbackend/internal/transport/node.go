@@ -1,7 +1,7 @@
 // Package transport sends scripts and commands to one Redis server.
 //
-// A Node queues calls and sends them in batches; see batcher for the timing. It does not retry
-// after a failure, except once on a fresh connection if it finds one broken.
+// A Node queues calls and sends them in batches; see batcher for the timing. It repeats a
+// call promptly after a stale connection or a transient error, and leaves outages to the caller.
 //
 // go-redis does not interrupt a read when its context is canceled, so all I/O runs on goroutines
 // that the Node owns, and callers wait for it or for their context.
@@ -49,6 +49,7 @@ type Node struct {
 
 	cfg      Config
 	borrowed redis.UniversalClient // nil if the Node makes its own connections
+	pool     *borrowedPool         // of that client
 	gate     *backend.Gate
 	queue    *batcher
 }
@@ -70,7 +71,9 @@ func Borrow(client redis.UniversalClient, cfg Config) *Node {
 func newNode(borrowed redis.UniversalClient, cfg Config) *Node {
 	n := &Node{Addr: cfg.Redis.Addr, cfg: cfg, borrowed: borrowed, gate: backend.NewGate()}
 	n.queue = newBatcher(n.gate, n.connect, cfg.Redis.PoolSize, n.connectTimeout())
-	n.queue.borrowed = borrowed != nil
+	if borrowed != nil {
+		n.queue.borrowed, n.pool = true, &borrowedPool{node: n}
+	}
 	if cfg.Ordered {
 		n.queue.gap = orderedGap
 	}
@@ -140,9 +143,15 @@ func (n *Node) Hung() bool {
 	return n.queue.hung(time.Now())
 }
 
-// Close fails the pending calls and closes the Node's own connections.
-// Calls in flight on a borrowed client are awaited.
+// Close is like Abort, but first lets a server that is responding finish what it has been sent.
 func (n *Node) Close() {
+	n.queue.drain()
+	n.Abort()
+}
+
+// Abort fails the pending calls and closes the Node's own connections.
+// Calls in flight on a borrowed client are awaited.
+func (n *Node) Abort() {
 	n.queue.close()
 	n.gate.Wait()
 }

@@ -17,14 +17,16 @@ type Request struct {
 	done   chan struct{}                                      // closed at the end, or
 	notify func(Result)                                       // called at the end
 
-	queue *batcher
-	added time.Time
-	taken bool // by a batch, which then owns the fields below; guarded by queue.mu
+	queue  *batcher
+	added  time.Time
+	sendBy time.Time // it times out if it is still queued then; guarded by queue.mu
+	taken  bool      // by a batch, which then owns the fields below; guarded by queue.mu
 
 	result     Result
-	sends      int
+	amendments int
 	withSource bool // the server does not have the script cached
-	redialed   bool
+	grouped    bool // it last shared a script with other calls
+	setbacks
 }
 
 func (r *Request) finish(err error) {

@@ -44,18 +44,23 @@ func (c *conn) send(batch []*Request) (again []*Request, usable bool) {
 		c.roundTrip(ctx, batch)
 	}
 	usable = true
+	rejected := false
 	for _, r := range batch {
 		if r.result.Err != nil && c.spent() {
 			r.result.Err = net.ErrClosed
 		}
-		if err := r.result.Err; err != nil && (isBroken(err) || isTimeout(err) || HasCode(err, "READONLY")) {
+		if err := r.result.Err; isStale(err) || isTimeout(err) {
 			usable = false
 		}
-		if r.sends++; r.amend() && r.sends < maxSends {
+		if r.amend() || c.repeats(r) {
+			rejected = rejected || isPassing(r.result.Err)
 			again = append(again, r)
 		} else {
 			r.finish(c.node.explain(r.result.Err))
 		}
+	}
+	if rejected {
+		Sleep(ctx, rejectionPause)
 	}
 	return again, usable
 }
@@ -71,12 +76,13 @@ func (r *Request) amend() bool {
 		r.withSource = true
 	case r.query == nil && HasCode(err, "CROSSSLOT"): // the server has been split into shards
 		r.call.Ungroup()
-	case isBroken(err) && !r.redialed:
-		r.redialed = true
+	case r.grouped && isKeyDenied(err): // it may be another call's key
+		r.call = r.call.Alone()
 	default:
 		return false
 	}
-	return true
+	r.amendments++
+	return r.amendments < maxSends
 }
 
 // roundTrip sends the calls on one connection. WAIT follows on the same connection, because it
@@ -124,7 +130,7 @@ func (c *conn) roundTrip(ctx context.Context, batch []*Request) {
 			} else if waitErr != nil && r.call.Durable && res.Status == script.OK {
 				res.Err, res.Stray = waitErr, true
 			}
-			r.result = res
+			r.result, r.grouped = res, len(cmd.requests) > 1
 		}
 	}
 }

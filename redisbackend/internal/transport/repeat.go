@@ -1,0 +1,156 @@
+package transport
+
+import (
+	"context"
+	"sync"
+	"time"
+
+	"github.com/redis/go-redis/v9"
+)
+
+const (
+	// maxRejections is how often a request is repeated after a reply that says "not now".
+	maxRejections = 2
+	// rejectionPause precedes such a repeat. The connection stays busy meanwhile.
+	rejectionPause = 20 * time.Millisecond
+)
+
+// setbacks is what has happened to a request so far.
+type setbacks struct {
+	stale      int // connections that were broken or led to a replica
+	firstStale time.Time
+	pooled     int // connections that the application's pool had left after the first of those
+	rejections int
+	timedOut   bool
+}
+
+// repeats reports whether r should be sent again after the error that it has just met on c. Every
+// script is safe to repeat. A pooled connection says nothing about the server, so r gives up only
+// after a new connection has failed too.
+func (c *conn) repeats(r *Request) bool {
+	switch err := r.result.Err; {
+	case isStale(err):
+		return c.repeatsStale(&r.setbacks)
+	case isTimeout(err) && !r.timedOut:
+		r.timedOut = true
+		return c.mayBeForgotten(r)
+	case isPassing(err):
+		r.rejections++
+		return r.rejections <= maxRejections
+	}
+	return false
+}
+
+func (c *conn) repeatsStale(s *setbacks) bool {
+	s.stale++
+	if s.stale == 1 {
+		s.firstStale = time.Now()
+	}
+	pool := c.node.pool
+	if pool == nil { // the failure closes c and the idle connections, so few older ones remain
+		return s.stale == 1 || c.opened.Before(s.firstStale)
+	}
+	if s.stale == 1 {
+		s.pooled = pool.suspects()
+	}
+	if s.stale <= s.pooled+1 { // each failure has removed one of them
+		return true
+	}
+	pool.noteFailure()
+	return false
+}
+
+// mayBeForgotten reports whether a timeout may be the fault of the connection and not of the server.
+// The repeat adds no load to a server that hangs, because a new connection must get a reply first.
+func (c *conn) mayBeForgotten(r *Request) bool {
+	if pool := c.node.pool; pool != nil {
+		return pool.flushSilent()
+	}
+	return c.opened.Before(r.added)
+}
+
+// borrowedPool gets past the stale connections in the application's pool. go-redis can neither
+// close them nor supply a new one on request. It only removes a connection on which a command fails.
+type borrowedPool struct {
+	node *Node
+
+	mu     sync.Mutex
+	failed time.Time // when a new connection last failed too
+
+	flushing sync.Mutex
+	flushed  time.Time // when flushSilent last ended
+	healthy  bool      // its result
+}
+
+// suspects returns how many connections a request may use up. While the server itself is failing
+// that is none, because they are of use to the application.
+func (p *borrowedPool) suspects() int {
+	p.mu.Lock()
+	failing := time.Since(p.failed) < Timeout
+	p.mu.Unlock()
+	if failing {
+		return 0
+	}
+	total, _ := p.size()
+	return total
+}
+
+func (p *borrowedPool) noteFailure() {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if time.Since(p.failed) >= Timeout { // so that the pool gets another chance during a long outage
+		p.failed = time.Now()
+	}
+}
+
+func (p *borrowedPool) size() (total, idle int) {
+	for stats := p.node.borrowed.PoolStats(); stats != nil; stats = (*redis.PoolStats)(stats.PipelineStats) {
+		total, idle = total+int(stats.TotalConns), idle+int(stats.IdleConns)
+	}
+	return total, idle
+}
+
+// flushSilent reports whether the server replies on a new connection. If it does, the pool's idle
+// connections may all be silent, and trying them in turn would cost a timeout each. So flushSilent
+// sends a PING on each of them at once, which keeps the silent ones out of the pool until they fail.
+func (p *borrowedPool) flushSilent() bool {
+	p.flushing.Lock()
+	defer p.flushing.Unlock()
+	if time.Since(p.flushed) > hungAfter { // else it has just run for another request
+		p.healthy = p.node.repliesAfresh()
+		if p.healthy {
+			p.pingIdle()
+		}
+		p.flushed = time.Now()
+	}
+	return p.healthy
+}
+
+// pingIdle returns when the pings have had time to take their connections.
+func (p *borrowedPool) pingIdle() {
+	gate := p.node.gate
+	_, idle := p.size()
+	for range idle {
+		gate.Go(func(ctx context.Context) {
+			ctx, cancel := context.WithTimeout(ctx, Timeout)
+			defer cancel()
+			_ = p.node.borrowed.Ping(ctx).Err() // go-redis removes the connection if it fails
+		})
+	}
+	Sleep(gate.Context(), patience)
+}
+
+// repliesAfresh reports whether the server replies promptly on a connection outside the pool.
+func (n *Node) repliesAfresh() bool {
+	if n.cfg.Redis.Dialer == nil { // the client is a wrapper that hides its settings
+		return false
+	}
+	ctx, cancel := n.limit(context.Background(), hungAfter)
+	defer cancel()
+	c, client, err := n.dial(ctx)
+	if err != nil {
+		return false
+	}
+	defer c.close()
+	return client.Ping(ctx).Err() == nil
+}

@@ -12,13 +12,18 @@ import (
 
 	"github.com/locker/locker"
 	"github.com/locker/locker/etcdbackend/internal/queue"
+	"github.com/locker/locker/internal/backend"
 )
 
 // Inspect implements [locker.Inspector]. Remaining is rounded down to whole seconds.
 func (b *Backend) Inspect(ctx context.Context, key string) (h locker.Holding, err error) {
 	err = b.do(ctx, "inspect", key, func(ctx context.Context) error {
+		h.Key = key
+		if !isValid(key) {
+			return nil
+		}
 		holders, waiters, err := b.queues.Holders(ctx, key)
-		if h.Key = key; len(holders) > 0 {
+		if len(holders) > 0 {
 			h = holding(holders, waiters)
 			h.Remaining, err = b.leases.Remaining(ctx, holders[0].Lease)
 		}
@@ -30,14 +35,28 @@ func (b *Backend) Inspect(ctx context.Context, key string) (h locker.Holding, er
 	return h, nil
 }
 
+// isValid reports whether key can name a lock. The empty key, or one with a NUL, would address
+// records and notices.
+func isValid(key string) bool { return backend.CheckKey(key) == nil }
+
 // InspectsFor implements [locker.BatchInspector].
 func (b *Backend) InspectsFor(i locker.Inspector) bool { return i == locker.Inspector(b) }
 
 // InspectTokens implements [locker.BatchInspector].
 func (b *Backend) InspectTokens(ctx context.Context, keys []string) (tokens []uint64, err error) {
-	err = b.do(ctx, "inspect", "", func(ctx context.Context) (err error) {
-		tokens, err = b.queues.FirstRevisions(ctx, keys)
-		return err
+	err = b.do(ctx, "inspect", "", func(ctx context.Context) error {
+		valid := slices.DeleteFunc(slices.Clone(keys), func(key string) bool { return !isValid(key) })
+		revisions, err := b.queues.FirstRevisions(ctx, valid)
+		if err != nil {
+			return err
+		}
+		tokens = make([]uint64, len(keys))
+		for i, key := range keys {
+			if isValid(key) {
+				tokens[i], revisions = revisions[0], revisions[1:]
+			}
+		}
+		return nil
 	})
 	return tokens, err
 }
@@ -105,6 +124,9 @@ func (b *Backend) entries(ctx context.Context) iter.Seq2[queue.Entry, error] {
 // Break implements [locker.Breaker]. A holder that is connected is notified at once.
 func (b *Backend) Break(ctx context.Context, held locker.Holding) error {
 	return b.do(ctx, "break", held.Key, func(ctx context.Context) error {
+		if err := backend.CheckBreak(held); err != nil {
+			return err
+		}
 		for {
 			holders, _, err := b.queues.Holders(ctx, held.Key)
 			if err != nil {

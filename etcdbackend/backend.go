@@ -6,6 +6,7 @@ import (
 	"crypto/rand"
 	"errors"
 	"fmt"
+	"log/slog"
 	"strings"
 	"sync"
 	"time"
@@ -52,6 +53,8 @@ type Options struct {
 	// Prefix starts every key. End it with a slash, so that it is not a prefix of another
 	// application's. The default is DefaultPrefix.
 	Prefix string
+	// Logger receives a warning if an endpoint does not reply to New. Nil discards it.
+	Logger *slog.Logger
 }
 
 // Backend is a [locker.Locker] on etcd.
@@ -108,19 +111,24 @@ func newBackend(ctx context.Context, client *clientv3.Client, opts Options, clk 
 		queues:  queue.NewStore(client, conn, cmp.Or(opts.Prefix, DefaultPrefix)),
 		watcher: watch.New(client),
 	}
-	if err := b.checkServer(withoutMetadata(ctx)); err != nil {
+	if err := b.checkServer(withoutMetadata(ctx), opts.Logger); err != nil {
 		return nil, errors.Join(err, b.Close())
 	}
 	return b, nil
 }
 
 // checkServer fails if locks cannot work on the server, and sets b.minTTL.
-func (b *Backend) checkServer(ctx context.Context) error {
+func (b *Backend) checkServer(ctx context.Context, logger *slog.Logger) error {
 	if err := b.conn.Connect(ctx); err != nil {
 		return err
 	}
-	if err := b.conn.Survey(ctx); err != nil {
+	unknown, err := b.conn.Survey(ctx)
+	if err != nil {
 		return err
+	}
+	if len(unknown) > 0 && logger != nil {
+		logger.WarnContext(ctx, "some etcd endpoints did not reply, so the others are used",
+			"backend", name, "endpoints", strings.Join(unknown, ","))
 	}
 	var proxyErr, accessErr, leaseErr error
 	var checks sync.WaitGroup

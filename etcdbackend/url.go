@@ -44,7 +44,7 @@ func open(ctx context.Context, cfg locker.Config) (locker.Locker, error) {
 	if err != nil {
 		return nil, wrap(ctx, "open", "", err)
 	}
-	var opts Options
+	opts := Options{Logger: cfg.Logger}
 	if path := strings.Trim(cfg.URL.Path, "/"); path != "" {
 		opts.Prefix = path + "/"
 	}
@@ -63,7 +63,7 @@ func newClient(ctx context.Context, config clientv3.Config) (*clientv3.Client, e
 	lifetime, cancel := context.WithCancel(context.Background())
 	defer context.AfterFunc(ctx, cancel)()
 	config.Context = lifetime
-	client, err := clientv3.New(config)
+	client, err := logIn(config)
 	if !errors.Is(err, context.DeadlineExceeded) && !errors.Is(err, context.Canceled) {
 		return client, rpc.Classify(err)
 	}
@@ -77,6 +77,23 @@ func newClient(ctx context.Context, config clientv3.Config) (*clientv3.Client, e
 		return nil, err
 	}
 	return nil, fmt.Errorf("%w: no reply to the login within dial_timeout (%v)", locker.ErrUnavailable, config.DialTimeout)
+}
+
+// logIn is clientv3.New, which fails if the login happens to reach a member that cannot serve it.
+// logIn then tries the members one by one.
+func logIn(config clientv3.Config) (*clientv3.Client, error) {
+	client, err := clientv3.New(config)
+	all := config.Endpoints
+	for _, endpoint := range all {
+		if !errors.Is(rpc.Classify(err), locker.ErrUnavailable) {
+			break
+		}
+		config.Endpoints = []string{endpoint}
+		if client, err = clientv3.New(config); err == nil {
+			client.SetEndpoints(all...)
+		}
+	}
+	return client, err
 }
 
 // clientConfig translates the URL's hosts, credentials and parameters.

@@ -1,6 +1,7 @@
 package queue
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"slices"
@@ -12,6 +13,7 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 
 	"github.com/locker/locker/etcdbackend/internal/rpc"
+	"github.com/locker/locker/internal/backend"
 )
 
 // ErrGone means that an entry or its lease no longer exists.
@@ -30,13 +32,8 @@ type Store struct {
 
 	// Joins are never batched: two entries created in one revision would both be first.
 	checks, polls *rpc.Batcher[string, reply] // of keys, which are far smaller than operations
-	removals      *rpc.Batcher[clientv3.Op, reply]
-}
-
-// reply is the reply to one operation of a merged transaction.
-type reply struct {
-	*pb.ResponseOp
-	term uint64
+	removals      *rpc.Batcher[operation, reply]
+	denied        backend.Finished // keys that the user recently could not access
 }
 
 // NewStore returns a Store for the keys under prefix.
@@ -46,7 +43,7 @@ func NewStore(kv clientv3.KV, conn *rpc.Conn, prefix string) *Store {
 		return &rpc.Batcher[string, reply]{Lane: lane, Size: MaxBatch, Direct: 1, Window: window, Attempt: s.mergedReads}
 	}
 	s.checks, s.polls = reads(conn.Checks, 20*time.Millisecond), reads(conn.Reads, 5*time.Millisecond)
-	s.removals = &rpc.Batcher[clientv3.Op, reply]{
+	s.removals = &rpc.Batcher[operation, reply]{
 		Lane: conn.Releases, Size: MaxBatch, Direct: 8, Window: time.Millisecond, Attempt: s.merged,
 	}
 	return s
@@ -203,6 +200,7 @@ func read(ctx context.Context, via *rpc.Batcher[string, reply], entries []*Entry
 	}
 	results := make([]rpc.Result[uint64], len(entries))
 	for i, r := range via.Do(ctx, keys...) {
+		r.Err = cmp.Or(r.Err, r.Reply.err)
 		if r.Err == nil && !entries[i].in(keysRead(r.Reply.ResponseOp)) {
 			r.Err = ErrGone
 		}
@@ -214,31 +212,16 @@ func read(ctx context.Context, via *rpc.Batcher[string, reply], entries []*Entry
 // Remove deletes t's entry and reports whether it was there. A delayed copy has no effect.
 func (s *Store) Remove(ctx context.Context, t *Ticket) (removed bool, err error) {
 	remove := clientv3.OpTxn([]clientv3.Cmp{t.exists()}, []clientv3.Op{clientv3.OpDelete(t.Key)}, nil)
-	r := rpc.Retry(ctx, func(ctx context.Context) rpc.Result[reply] { return s.removals.Do(ctx, remove)[0] })
+	r := rpc.Retry(ctx, func(ctx context.Context) rpc.Result[reply] {
+		r := s.removals.Do(ctx, operation{t.Key, remove})[0]
+		r.Err = cmp.Or(r.Err, r.Reply.err)
+		if isDenied(r.Reply.err) {
+			r.Copies-- // it was not applied
+		}
+		return r
+	})
 	t.removals += r.Copies
 	return r.Reply.GetResponseTxn().GetSucceeded(), r.Err
-}
-
-// mergedReads reads keys, without their values, in one transaction.
-func (s *Store) mergedReads(ctx context.Context, keys []string) ([]reply, error) {
-	ops := make([]clientv3.Op, len(keys))
-	for i, key := range keys {
-		ops[i] = clientv3.OpGet(key, clientv3.WithKeysOnly())
-	}
-	return s.merged(ctx, ops)
-}
-
-// merged sends independent operations in one transaction.
-func (s *Store) merged(ctx context.Context, ops []clientv3.Op) ([]reply, error) {
-	replies := make([]reply, len(ops)) // first, so that ops can be collected during the request
-	resp, err := s.send(s.kv.Txn(ctx).Then(ops...))
-	if err != nil {
-		return nil, err
-	}
-	for i := range replies {
-		replies[i] = reply{resp.Responses[i], resp.Header.RaftTerm}
-	}
-	return replies, nil
 }
 
 // commit runs a transaction. It calls build for each copy, possibly after it has returned.

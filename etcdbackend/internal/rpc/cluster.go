@@ -2,7 +2,6 @@ package rpc
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"slices"
 	"sync"
@@ -13,7 +12,7 @@ import (
 	"github.com/locker/locker"
 )
 
-// surveyTimeout is how long [Conn.Survey] waits for an endpoint.
+// surveyTimeout is how long a survey waits for an endpoint.
 const surveyTimeout = time.Second
 
 var errOtherCluster = fmt.Errorf("%w: an endpoint belongs to another etcd cluster than at first; "+
@@ -25,6 +24,12 @@ func (c *Conn) Verify(header *pb.ResponseHeader, err error) error {
 	if err != nil || c.sameCluster(header.GetClusterId()) {
 		return err
 	}
+	c.noteOtherCluster()
+	return errOtherCluster
+}
+
+// noteOtherCluster makes Mixed fail until the endpoints belong to one cluster again.
+func (c *Conn) noteOtherCluster() {
 	if !c.mixed.Swap(true) {
 		c.gate.Go(func(ctx context.Context) {
 			for Sleep(ctx, surveyTimeout) && !c.settle(ctx) { // the condition does the work
@@ -32,7 +37,6 @@ func (c *Conn) Verify(header *pb.ResponseHeader, err error) error {
 			c.mixed.Store(false)
 		})
 	}
-	return errOtherCluster
 }
 
 // sameCluster reports whether id is that of the cluster in use, or 0, as in grpc-proxy's own replies.
@@ -45,17 +49,6 @@ func (c *Conn) sameCluster(id uint64) bool {
 func (c *Conn) Mixed() error {
 	if c.mixed.Load() {
 		return errOtherCluster
-	}
-	return nil
-}
-
-// Survey asks every endpoint for its cluster ID, and fails if one differs. It ignores endpoints that
-// do not reply.
-func (c *Conn) Survey(ctx context.Context) error {
-	// With one endpoint, Verify sees all there is to see.
-	if len(c.client.Endpoints()) > 1 && !c.agree(c.clusterIDs(ctx)) {
-		return errors.New("the endpoints belong to different etcd clusters, which would grant " +
-			"the same lock twice; compare them with etcdctl endpoint status -w json")
 	}
 	return nil
 }
@@ -87,11 +80,7 @@ func (c *Conn) agree(ids []uint64) bool {
 
 // clusterIDs returns each endpoint's cluster ID, or 0 if it does not reply.
 func (c *Conn) clusterIDs(ctx context.Context) []uint64 {
-	timeout := surveyTimeout
-	if deadline, ok := ctx.Deadline(); ok {
-		timeout = min(timeout, time.Until(deadline)/2) // a silent endpoint must not use up the caller's time
-	}
-	ctx, cancel := context.WithTimeout(ctx, timeout)
+	ctx, cancel := context.WithTimeout(ctx, surveyTimeout)
 	defer cancel()
 	endpoints := c.client.Endpoints()
 	ids := make([]uint64, len(endpoints))

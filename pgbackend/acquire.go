@@ -152,6 +152,7 @@ func (b *Backend) serve(ctx context.Context, r *request) {
 // obtain tries the key once, and then waits for it in rounds.
 func (b *Backend) obtain(ctx context.Context, r *request) error {
 	attempt, failures, healthy := b.tryFirst, 0, time.Now()
+	var stale pool.StaleSessions
 	for {
 		err := attempt(ctx, r)
 		if err == nil || ctx.Err() != nil {
@@ -160,6 +161,9 @@ func (b *Backend) obtain(ctx context.Context, r *request) error {
 		b.mu.Lock()
 		r.err = err
 		b.mu.Unlock()
+		if errors.Is(err, locker.ErrHeld) { // the session works
+			stale = pool.StaleSessions{}
+		}
 
 		switch {
 		case errors.Is(err, locker.ErrHeld) && !r.NoWait && r.Shared:
@@ -168,6 +172,8 @@ func (b *Backend) obtain(ctx context.Context, r *request) error {
 			attempt, failures, healthy = b.wait, 0, time.Now()
 		case pgerr.Code(err) == wire.LockNotAvailable && time.Since(healthy) < r.TTL/10:
 			_ = awaitFor(ctx, nil, probeInterval) // sit out a short migration; ctx is checked below
+		case stale.Repeat(b.pool, err):
+			attempt = b.tryFirst
 		case failures < repeats(err):
 			attempt, failures = b.tryFirst, failures+1
 		default:
@@ -186,10 +192,8 @@ func (b *Backend) obtain(ctx context.Context, r *request) error {
 // repeats returns how often an attempt is repeated at once after err. Outages are left to the caller.
 func repeats(err error) int {
 	switch _, setup := errors.AsType[pool.DialError](err); {
-	case setup:
+	case setup, errors.Is(err, wire.ErrEnded):
 		return 0
-	case errors.Is(err, wire.ErrEnded):
-		return 1 // on another session
 	case errors.Is(err, errTokenSource), pgerr.Code(err) == wire.QueryCanceled:
 		return 5 // each session finds a new sequence by itself, and a wait's cancellation can be late
 	}

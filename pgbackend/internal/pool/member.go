@@ -132,6 +132,7 @@ func (s *Member) run(ctx context.Context) {
 	s.pool.mu.Unlock()
 	if s.Delay() > stallTimeout {
 		s.Abort(session.ErrNoReply)
+		s.pool.probeIdle()
 	}
 	s.Close()
 	s.pool.cfg.Ended(s)

@@ -218,9 +218,19 @@ func (p *Pool) awaitRecordTurn(ctx context.Context) error {
 	}
 }
 
-// Exec runs a statement that may block. Like a waiter, it has a session to itself until the reply,
-// even if ctx ends first. The session need not be able to issue tokens.
+// Exec runs an idempotent statement that may block. Like a waiter, it has a session to itself until
+// the reply, even if ctx ends first. The session need not be able to issue tokens.
 func (p *Pool) Exec(ctx context.Context, sql string) ([]wire.Row, error) {
+	var stale StaleSessions
+	for {
+		rows, err := p.execOnce(ctx, sql)
+		if !stale.Repeat(p, err) {
+			return rows, err
+		}
+	}
+}
+
+func (p *Pool) execOnce(ctx context.Context, sql string) ([]wire.Row, error) {
 	if err := p.awaitRecordTurn(ctx); err != nil {
 		return nil, err
 	}

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"math/rand/v2"
+	"net"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -54,7 +55,15 @@ type Dialer struct {
 }
 
 // Dial opens and claims a session. It calls notify, which must not block, for each notification.
-func (d *Dialer) Dial(ctx context.Context, t query.Timeout, notify func(string)) (_ *Session, err error) {
+func (d *Dialer) Dial(ctx context.Context, t query.Timeout, notify func(string)) (*Session, error) {
+	s, err := d.dial(ctx, t, notify)
+	if wasReset(err) { // once, that is not an outage
+		return d.dial(ctx, t, notify)
+	}
+	return s, err
+}
+
+func (d *Dialer) dial(ctx context.Context, t query.Timeout, notify func(string)) (_ *Session, err error) {
 	for range 3 {
 		s := &Session{SQL: query.Statements(rand.Int64())}
 		probes := make(chan string, 64)
@@ -83,6 +92,13 @@ func (d *Dialer) Dial(ctx context.Context, t query.Timeout, notify func(string))
 		}
 	}
 	return nil, err
+}
+
+// wasReset reports whether a connection was closed or reset without a message from the server.
+func wasReset(err error) bool {
+	netErr, isNet := errors.AsType[net.Error](err)
+	timedOut := isNet && netErr.Timeout()
+	return pgerr.Network(err) == pgerr.Disconnected && !timedOut
 }
 
 // connect sends only startup parameters that poolers and proxies accept.

@@ -56,6 +56,7 @@ var importRules = map[string][]string{
 
 	"internal/integration": {},
 	"internal/jobfaults":   {},
+	"internal/routine":     {},
 
 	"internal/clock": {"golang.org/x/sys"},
 

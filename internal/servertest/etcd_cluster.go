@@ -22,6 +22,10 @@ type EtcdCluster struct {
 
 // StartEtcdCluster starts a private cluster. The caller stops it.
 func StartEtcdCluster(ctx context.Context, members int) (*EtcdCluster, error) {
+	return startEtcdCluster(ctx, members, EtcdOptions{})
+}
+
+func startEtcdCluster(ctx context.Context, members int, opts EtcdOptions) (*EtcdCluster, error) {
 	program, err := etcdProgram()
 	if err != nil {
 		return nil, err
@@ -36,7 +40,7 @@ func StartEtcdCluster(ctx context.Context, members int) (*EtcdCluster, error) {
 	errs := make([]error, members)
 	var all sync.WaitGroup
 	for i := range c.Members { // concurrently, because none is ready before a majority is running
-		all.Go(func() { c.Members[i], errs[i] = startEtcdMember(ctx, program, EtcdOptions{Private: true}, i, peers) })
+		all.Go(func() { c.Members[i], errs[i] = startEtcdMember(ctx, program, opts, i, peers) })
 	}
 	all.Wait()
 	if err := errors.Join(errs...); err != nil {
@@ -46,7 +50,8 @@ func StartEtcdCluster(ctx context.Context, members int) (*EtcdCluster, error) {
 	for i, m := range c.Members {
 		addrs[i] = m.Addr
 	}
-	c.URL = "etcd://" + strings.Join(addrs, ",")
+	scheme, _, _ := strings.Cut(c.Members[0].URL, "://")
+	c.URL = scheme + "://" + strings.Join(addrs, ",")
 	return c, nil
 }
 
@@ -174,7 +179,14 @@ func EtcdThree(tb testing.TB) *EtcdCluster {
 // EtcdMembers is EtcdThree for any number of members.
 func EtcdMembers(tb testing.TB, members int) *EtcdCluster {
 	tb.Helper()
-	c, err := StartEtcdCluster(tb.Context(), members)
+	return EtcdMembersWith(tb, members, EtcdOptions{})
+}
+
+// EtcdMembersWith is EtcdMembers with options. With TLS, each member has its own certificate, and
+// the cluster's methods that ask a member do not work.
+func EtcdMembersWith(tb testing.TB, members int, opts EtcdOptions) *EtcdCluster {
+	tb.Helper()
+	c, err := startEtcdCluster(tb.Context(), members, opts)
 	if errors.Is(err, ErrMissing) {
 		Skip(tb, "etcd", err.Error())
 	}

@@ -3,6 +3,7 @@ package servertest
 import (
 	"cmp"
 	"context"
+	"crypto/tls"
 	"errors"
 	"fmt"
 	"net"
@@ -153,6 +154,9 @@ func startConfigured(ctx context.Context, program, password string, cert *certif
 		u.User = url.UserPassword("", password)
 	}
 	s.URL, s.Socket = u.String(), redisSocket(s.guard.folder)
+	if cert != nil {
+		s.TLS = &tls.Config{RootCAs: cert.pool, MinVersion: tls.VersionTLS12}
+	}
 	return s, nil
 }
 

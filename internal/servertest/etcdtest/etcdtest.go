@@ -109,8 +109,9 @@ func harness(tb testing.TB, serverURL string) conformance.Harness {
 		TTL:    2 * time.Second, // the minimum of a server with default settings
 		Open:   Opener(rawURL),
 
-		StrictLoad: true,
-		Records:    true,
+		StrictLoad:    true,
+		StrictRoutine: true,
+		Records:       true,
 		Expire: func(ctx context.Context, lease locker.Lease) error {
 			return operator.Break(ctx, locker.Holding{Key: lease.Key, Token: lease.Token})
 		},

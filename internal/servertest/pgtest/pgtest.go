@@ -102,12 +102,13 @@ func HarnessAt(tb testing.TB, server *servertest.Server, address, more string) c
 	}
 	operator := Open(tb, rawURL, locker.Config{})
 	return conformance.Harness{
-		TTL:        2 * time.Second,
-		AtOnce:     8, // with more, starting server processes on two cores takes most of a TTL
-		StrictLoad: true,
-		Records:    true,
-		Open:       Opener(rawURL),
-		Small:      Opener(rawURL + "&max_conns=3"),
+		TTL:           2 * time.Second,
+		AtOnce:        8, // with more, starting server processes on two cores takes most of a TTL
+		StrictLoad:    true,
+		StrictRoutine: true,
+		Records:       true,
+		Open:          Opener(rawURL),
+		Small:         Opener(rawURL + "&max_conns=3"),
 		Expire: func(ctx context.Context, lease locker.Lease) error {
 			err := operator.Break(ctx, locker.Holding{Key: lease.Key, Token: lease.Token})
 			if errors.Is(err, locker.ErrLost) && time.Since(lease.Start) > lease.TTL {

@@ -195,8 +195,9 @@ func harness(tb testing.TB, server *servertest.Server, prefix string) conformanc
 	})
 	operator := Open(tb, rawURL, locker.Config{})
 	h := conformance.Harness{
-		StrictLoad: true,
-		Records:    true,
+		StrictLoad:    true,
+		StrictRoutine: true,
+		Records:       true,
 
 		AtOnce: 8, // more would saturate two CPUs
 		TTL:    2 * time.Second,
@@ -264,8 +265,9 @@ func RedlockHarness(tb testing.TB, group *servertest.RedisGroup) conformance.Har
 		}
 	}
 	h := conformance.Harness{
-		StrictLoad: true,
-		Records:    true,
+		StrictLoad:    true,
+		StrictRoutine: true,
+		Records:       true,
 
 		AtOnce: 8,               // more would saturate two CPUs
 		TTL:    2 * time.Second, // five servers on one machine are slower than one
@@ -362,7 +364,7 @@ func Remember(tb testing.TB, group *servertest.RedisGroup, prefix string) {
 // remember sets each server's epoch marker to the given time ago.
 func remember(ctx context.Context, group *servertest.RedisGroup, prefix string, while time.Duration) error {
 	return group.Each(func(s *servertest.Server) error {
-		server := redis.NewClient(&redis.Options{Addr: s.Addr})
+		server := redis.NewClient(&redis.Options{Addr: s.Addr, TLSConfig: s.TLS})
 		defer server.Close()
 		info, err := server.Info(ctx, "server").Result()
 		if err != nil {

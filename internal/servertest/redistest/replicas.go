@@ -41,8 +41,9 @@ func SentinelHarness(tb testing.TB, group *servertest.SentinelGroup) conformance
 		}
 	}
 	h := conformance.Harness{
-		StrictLoad: true,
-		Records:    true,
+		StrictLoad:    true,
+		StrictRoutine: true,
+		Records:       true,
 
 		AtOnce: 8, // more would saturate two CPUs
 		TTL:    1500 * time.Millisecond,
@@ -125,8 +126,9 @@ func ClusterHarness(tb testing.TB, cluster *servertest.RedisCluster) conformance
 		}
 	}
 	h := conformance.Harness{
-		StrictLoad: true,
-		Records:    true,
+		StrictLoad:    true,
+		StrictRoutine: true,
+		Records:       true,
 
 		AtOnce: 8, // more would saturate two CPUs
 		TTL:    1500 * time.Millisecond,

@@ -1,0 +1,8 @@
+// Package routine tests that everyday events fail no call and cost no lock.
+//
+// It plays each event on each backend to which it applies, opened from a URL and built on the
+// application's own client, with and without TLS, and with default options. The events are in
+// events_test.go, and the calls that must get through them are in calls_test.go.
+//
+// Kubernetes and S3 get the events of the network from the conformance checks named routine-*.
+package routine

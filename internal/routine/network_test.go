@@ -1,0 +1,230 @@
+package routine
+
+import (
+	"cmp"
+	"context"
+	"net"
+	"sync"
+	"syscall"
+	"testing"
+	"time"
+
+	"github.com/locker/locker/internal/servertest"
+)
+
+// A fault is what happens to the traffic on a connection.
+type fault int
+
+const (
+	noFault       fault = iota
+	resetRequest        // the next request resets the connection, and does not reach the server
+	resetReply          // the next reply resets the connection, and does not reach the client
+	rejectRequest       // the next request gets deployment.reject's reply, and does not reach the server
+	dropAll             // nothing arrives in either direction
+)
+
+const (
+	anyAddress = "*"
+	nowhere    = "nowhere" // a route that refuses connections
+	// latency makes concurrent calls overlap, so that pools open several connections.
+	latency = time.Millisecond
+)
+
+// network carries one client's connections. Unlike conformance.Network, it tells the servers apart,
+// and gives the client real sockets, which drivers probe before they reuse them.
+type network struct {
+	reject   func(request []byte) (reply []byte)
+	listener net.Listener
+	pairing  sync.Mutex // held from a dial of listener until its Accept
+	pumps    sync.WaitGroup
+
+	mu     sync.Mutex
+	links  map[*link]fault
+	routes map[string]string // where an address leads, if not to itself
+	frozen string            // the address at which new connections get dropAll
+	next   fault             // of the next request on any connection
+}
+
+// link joins a connection from the client to one to the server.
+type link struct {
+	addr           string // as the client knows it
+	client, server *net.TCPConn
+}
+
+func newNetwork(t *testing.T, d *deployment) *network {
+	t.Helper()
+	listener, err := new(net.ListenConfig).Listen(t.Context(), "tcp", "127.0.0.1:0")
+	servertest.Must(t, err)
+	n := &network{reject: d.reject, listener: listener, links: make(map[*link]fault), routes: make(map[string]string)}
+	if d.behindEndpoint != "" {
+		n.route(d.endpoint, d.behindEndpoint)
+	}
+	t.Cleanup(func() {
+		n.pairing.Lock()
+		defer n.pairing.Unlock()
+		_ = listener.Close()
+		n.hangUp(anyAddress)
+		n.pumps.Wait()
+	})
+	return n
+}
+
+func (n *network) dial(ctx context.Context, _, addr string) (net.Conn, error) {
+	n.mu.Lock()
+	target := cmp.Or(n.routes[addr], addr)
+	n.mu.Unlock()
+	refused := &net.OpError{Op: "dial", Net: "tcp", Err: syscall.ECONNREFUSED}
+	if target == nowhere {
+		return nil, refused
+	}
+	server, err := new(net.Dialer).DialContext(ctx, "tcp", target)
+	if err != nil {
+		return nil, err
+	}
+	n.pairing.Lock()
+	defer n.pairing.Unlock()
+	near, far, err := n.socketPair(ctx)
+	if err != nil {
+		_ = server.Close()
+		return nil, refused // the scene has ended
+	}
+	l := &link{addr: addr, client: far.(*net.TCPConn), server: server.(*net.TCPConn)}
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	if n.links[l] = noFault; addr == n.frozen {
+		n.links[l] = dropAll
+	}
+	n.pumps.Go(func() { n.pump(l, l.client, n.request) })
+	n.pumps.Go(func() { n.pump(l, l.server, n.reply) })
+	return socket{near.(*net.TCPConn), server.RemoteAddr()}, nil
+}
+
+// socket is the client's end of a link. It names the server, to which pgx sends cancel requests.
+type socket struct {
+	*net.TCPConn
+	server net.Addr
+}
+
+func (s socket) RemoteAddr() net.Addr { return s.server }
+
+// socketPair returns the two ends of a new connection. It requires n.pairing.
+func (n *network) socketPair(ctx context.Context) (near, far net.Conn, err error) {
+	// This fails once the listener is closed, and its port may then be another's.
+	if err := n.listener.(*net.TCPListener).SetDeadline(time.Time{}); err != nil {
+		return nil, nil, err
+	}
+	near, err = new(net.Dialer).DialContext(context.WithoutCancel(ctx), "tcp", n.listener.Addr().String())
+	if err != nil {
+		return nil, nil, err
+	}
+	far, err = n.listener.Accept()
+	return near, far, err
+}
+
+// pump passes what one end of a link sends to deliver, until either end is closed.
+func (n *network) pump(l *link, from net.Conn, deliver func(*link, []byte)) {
+	buffer := make([]byte, 16<<10)
+	for {
+		size, err := from.Read(buffer)
+		if err != nil {
+			break
+		}
+		deliver(l, buffer[:size])
+	}
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	if n.links[l] == dropAll {
+		return // the other end does not hear of it
+	}
+	l.close()
+	delete(n.links, l)
+}
+
+// request ignores write errors, as does reply, because a pump notices the closed connection.
+func (n *network) request(l *link, data []byte) {
+	time.Sleep(latency)
+	switch n.faultOfRequest(l) {
+	case noFault, resetReply:
+		_, _ = l.server.Write(data)
+	case resetRequest:
+		l.reset()
+	case rejectRequest:
+		_, _ = l.client.Write(n.reject(data))
+	case dropAll:
+	}
+}
+
+func (n *network) faultOfRequest(l *link) fault {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	f := cmp.Or(n.links[l], n.next)
+	n.next = noFault
+	if f == resetReply {
+		n.links[l] = resetReply
+	}
+	return f
+}
+
+func (n *network) reply(l *link, data []byte) {
+	n.mu.Lock()
+	f := n.links[l]
+	n.mu.Unlock()
+	switch f {
+	case resetReply:
+		l.reset()
+	case dropAll:
+	default:
+		_, _ = l.client.Write(data)
+	}
+}
+
+func (l *link) close() {
+	_ = l.client.Close()
+	_ = l.server.Close()
+}
+
+func (l *link) reset() {
+	_ = l.client.SetLinger(0)
+	l.close()
+}
+
+// each calls f, under n.mu, for the open connections to addr.
+func (n *network) each(addr string, f func(*link)) {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	for l := range n.links {
+		if addr == anyAddress || addr == l.addr {
+			f(l)
+		}
+	}
+}
+
+// hangUp closes the open connections to addr.
+func (n *network) hangUp(addr string) { n.each(addr, (*link).close) }
+
+// afflict gives the open connections to addr a fault.
+func (n *network) afflict(addr string, f fault) { n.each(addr, func(l *link) { n.links[l] = f }) }
+
+// afflictNext gives the next request a fault.
+func (n *network) afflictNext(f fault) {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	n.next = f
+}
+
+// freeze makes addr accept connections and ignore all traffic.
+func (n *network) freeze(addr string) {
+	n.mu.Lock()
+	n.frozen = addr
+	n.mu.Unlock()
+	n.afflict(addr, dropAll)
+}
+
+// route makes new connections to addr lead to target. Open ones stay where they are.
+func (n *network) route(addr, target string) (undo func()) {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	before := n.routes[addr]
+	n.routes[addr] = target
+	return func() { n.route(addr, before) }
+}

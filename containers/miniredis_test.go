@@ -12,6 +12,7 @@ import (
 	"github.com/redis/go-redis/v9"
 
 	"github.com/locker/locker"
+	"github.com/locker/locker/internal/servertest"
 	"github.com/locker/locker/redisbackend"
 )
 
@@ -68,4 +69,37 @@ func TestMiniredis(t *testing.T) {
 		})
 	}
 	calls.Wait()
+}
+
+// miniredis panics if it is closed while it serves INFO, which a new Backend sends in the background.
+func TestMiniredisCanCloseRightAfterTheClient(t *testing.T) {
+	for range 300 {
+		server := miniredis.NewMiniRedis()
+		servertest.Must(t, server.Start())
+		client, err := locker.Open(t.Context(), "redis://"+server.Addr())
+		servertest.Must(t, err)
+		servertest.Must(t, client.Close())
+		served := server.CommandCount()
+		running := server.Server()
+		server.Close()
+		if late := running.TotalCommands() - served; late > 0 {
+			t.Fatalf("%d commands arrived after Close", late)
+		}
+	}
+}
+
+// This is the recipe in docs/redis.md.
+func TestMiniredisExpiresALockWithSetTime(t *testing.T) {
+	server := miniredis.RunT(t)
+	client, err := locker.Open(t.Context(), "redis://"+server.Addr())
+	servertest.Must(t, err)
+	defer client.Close()
+	lock, err := client.Acquire(t.Context(), "k")
+	servertest.Must(t, err)
+	server.SetTime(time.Now().Add(time.Hour))
+	if err := lock.Extend(t.Context()); !errors.Is(err, locker.ErrLost) {
+		t.Errorf("Extend after the TTL: %v", err)
+	}
+	_, err = client.Acquire(t.Context(), "k", locker.WithNoWait())
+	servertest.Must(t, err)
 }

@@ -112,8 +112,9 @@ func (b *Backend) do(ctx context.Context, call script.Call) (transport.Result, e
 // Capabilities implements [locker.Locker].
 func (b *Backend) Capabilities() locker.Capabilities { return b.core.caps }
 
-// Close implements [locker.Locker]. A client that was passed to [New] stays open, and Close waits
-// for the calls in flight on it, up to that client's timeouts.
+// Close implements [locker.Locker]. It gives the server half a second to finish the calls in flight.
+// A client that was passed to [New] stays open, and Close waits for the calls on it, up to that
+// client's timeouts.
 func (b *Backend) Close() error {
 	b.core.close()
 	return nil

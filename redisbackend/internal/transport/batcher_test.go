@@ -217,3 +217,33 @@ func TestRefusedConnectionsAreNotRepeatedAtOnce(t *testing.T) {
 		}
 	})
 }
+
+func TestCloseWaitsForAResponsiveServer(t *testing.T) {
+	faketime.Test(t, func(t *testing.T) {
+		s := newFakeServer(t, 1)
+		sent, queued := s.call(t.Context(), script.Normal), s.call(t.Context(), script.Normal)
+		go s.Close()
+		time.Sleep(slowReply / 2)
+		if s.gate.Context().Err() != nil {
+			t.Error("Close has interrupted a call in flight")
+		}
+		s.answer()
+		if s.gate.Context().Err() == nil {
+			t.Error("Close still waits after the reply")
+		}
+		if sent.Wait().Err != nil || !errors.Is(queued.Wait().Err, errClosed) {
+			t.Error("Close must finish the call that was sent, and no other")
+		}
+	})
+}
+
+func TestCloseGivesUpOnASilentServer(t *testing.T) {
+	faketime.Test(t, func(t *testing.T) {
+		s := newFakeServer(t, 1)
+		sent := s.call(t.Context(), script.Normal)
+		go s.Close()
+		if res := sent.Wait(); !errors.Is(res.Err, errClosed) || time.Since(s.began) != slowReply {
+			t.Errorf("got %+v after %v", res, time.Since(s.began))
+		}
+	})
+}

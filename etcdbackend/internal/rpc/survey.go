@@ -8,9 +8,25 @@ import (
 	"time"
 )
 
-// minorityWait is how long Survey waits for the other endpoints once a majority has replied. On a
-// slow network it waits as long again as the majority took.
-const minorityWait = 100 * time.Millisecond
+const (
+	// minorityWait is how long Survey waits for the other endpoints once a majority has replied.
+	minorityWait = 100 * time.Millisecond
+	// halfWait is the same once half have replied. It is longer, because another process could
+	// hear first from the other half.
+	halfWait = 400 * time.Millisecond
+)
+
+// waitForOthers returns how long to wait for the remaining endpoints, given how many have replied
+// and how long that took.
+func waitForOthers(replied, endpoints int, took time.Duration) time.Duration {
+	switch {
+	case 2*replied > endpoints:
+		return max(minorityWait, took)
+	case 2*replied == endpoints:
+		return max(halfWait, took)
+	}
+	return surveyTimeout
+}
 
 var errMixed = errors.New("the endpoints belong to different etcd clusters, which would grant " +
 	"the same lock twice; compare them with etcdctl endpoint status -w json")
@@ -48,9 +64,8 @@ collect:
 				continue
 			}
 			known[id.endpoint] = id.cluster
-			if took := time.Since(began); len(known) == len(endpoints)/2+1 {
-				timer.Reset(min(max(minorityWait, took), limit-took))
-			}
+			took := time.Since(began)
+			timer.Reset(min(waitForOthers(len(known), len(endpoints), took), limit-took))
 		case <-timer.C:
 			break collect
 		case <-ctx.Done():

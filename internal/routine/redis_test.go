@@ -170,14 +170,10 @@ func startRedis(t *testing.T, useTLS bool) *deployment {
 		primary, replica = replica, primary
 		d.rivalNet.route(first.Addr, primary.Addr)
 	}
-	d.switchover = action{play: func(s *scene) {
+	d.switchover = action{once: true, play: func(s *scene) {
 		swap(s.t)
 		s.net.route(first.Addr, primary.Addr)
-		s.t.Cleanup(func() {
-			if primary != first {
-				swap(t)
-			}
-		})
+		s.t.Cleanup(func() { swap(t) })
 	}}
 	return d
 }

@@ -120,7 +120,8 @@ func playAll(t *testing.T, d *deployment) {
 			a := e.on(s)
 			run := func() { t.Run(s.name+"/"+e.name, func(t *testing.T) { report(t, play(t, s, e, a)) }) }
 			switch {
-			case a.play == nil, e.slow && testing.Short():
+			case a.play == nil:
+			case testing.Short() && (e.slow || e.serverWide):
 			case e.serverWide:
 				afterwards = append(afterwards, run)
 			default:

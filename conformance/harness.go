@@ -63,6 +63,9 @@ type Harness struct {
 	// Frugal makes the checks that use up to hundreds of keys use only a few, for a server that is shared
 	// or bills each request. They then find fewer faults in how a backend names keys and bears load.
 	Frugal bool
+	// MaxConns, if positive, limits the connections that the checks have open at once through their
+	// Networks. A check that reaches the limit is repeated by itself, and skipped if it does so again.
+	MaxConns int
 }
 
 // Server controls a server. Each function returns when the action is complete. Leave unsupported
@@ -126,6 +129,7 @@ func (h Harness) internal() checks.Harness {
 		Soak:      h.Soak,
 		Records:   h.Records,
 		Frugal:    h.Frugal,
+		MaxConns:  h.MaxConns,
 
 		StrictLoad:    h.StrictLoad,
 		StrictRoutine: h.StrictRoutine,

@@ -5,6 +5,7 @@ import (
 	"fmt"
 
 	"github.com/locker/locker"
+	"github.com/locker/locker/internal/backend"
 	"github.com/locker/locker/pgbackend/internal/query"
 )
 
@@ -21,6 +22,12 @@ func (b *Backend) review(ctx context.Context) ([]locker.Finding, error) {
 	control, err := b.pool.Control(ctx)
 	if err != nil {
 		return nil, err
+	}
+	if report := backend.FreeConnsReport(ctx); report != nil {
+		var free int64
+		if err := control.Send(backend.PostgresFreeConns).Scan(ctx, &free); err == nil { // the role may not see enough
+			report(int(free))
+		}
 	}
 	sequence, err := b.tokens.Lookup(ctx, control)
 	if err != nil {

@@ -14,6 +14,7 @@ import (
 	"github.com/locker/locker"
 	"github.com/locker/locker/casbackend"
 	"github.com/locker/locker/conformance"
+	"github.com/locker/locker/internal/backend"
 	"github.com/locker/locker/internal/servertest"
 	"github.com/locker/locker/sqlbackend"
 )
@@ -44,6 +45,7 @@ func testDatabase(t *testing.T, d database) {
 	t.Run("ListPages", d.testListPages)
 	t.Run("Deletion", d.testDeletion)
 	t.Run("Permissions", d.testPermissions)
+	t.Run("FreeConns", d.testFreeConns)
 	t.Run("Guard", d.testGuard)
 	t.Run("Batches", d.testBatches)
 	t.Run("LockedRows", d.testLockedRows)
@@ -166,6 +168,9 @@ func (d database) testRenewsAnyText(t *testing.T) {
 		if versions, err := b.Store().Renew(t.Context(), entries); err != nil || slices.Contains(versions, "") {
 			t.Errorf("backend %d: Renew = %q, %v; want a version for each entry", i, versions, err)
 		}
+		for range 2 { // a new key, and a free one
+			check(t, b.Release(t.Context(), acquire(t, b, `'\x61`+strconv.Itoa(i))))
+		}
 	}
 }
 
@@ -240,6 +245,23 @@ func (d database) testPermissions(t *testing.T) {
 	wantFinding(t, b, "permissions", locker.SeverityWarning)
 	d.exec(t, "GRANT DELETE ON private.locks TO app")
 	wantFinding(t, b, "permissions", locker.SeverityOK)
+}
+
+// The command's check leaves half of them alone.
+func (d database) testFreeConns(t *testing.T) {
+	d.exec(t, map[sqlbackend.Dialect]string{
+		sqlbackend.Postgres: "CREATE USER few CONNECTION LIMIT 30; GRANT ALL ON locker_leases TO few",
+		sqlbackend.MySQL:    "CREATE USER few WITH MAX_USER_CONNECTIONS 30",
+	}[d.dialect])
+	if d.dialect == sqlbackend.MySQL {
+		d.exec(t, "GRANT ALL ON test.* TO few")
+	}
+	b := open(t, strings.NewReplacer("postgres@", "few@", "root@", "few@").Replace(d.url), locker.Config{})
+	var free int
+	_, err := b.Review(backend.WithFreeConns(t.Context(), func(n int) { free = n }))
+	if err != nil || free != 29 {
+		t.Errorf("a review found %d free connections (%v), want 29", free, err)
+	}
 }
 
 var wantFinding = servertest.WantFinding

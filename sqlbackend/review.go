@@ -2,6 +2,8 @@ package sqlbackend
 
 import (
 	"context"
+	"database/sql"
+	"errors"
 
 	"github.com/locker/locker"
 	"github.com/locker/locker/internal/backend"
@@ -18,6 +20,11 @@ func (s *store) review(ctx context.Context) ([]locker.Finding, error) {
 	server, err := s.settings(ctx)
 	if err != nil {
 		return nil, err
+	}
+	if report := backend.FreeConnsReport(ctx); report != nil {
+		if free, err := run(ctx, s.pool, collecting, s.freeConns); err == nil { // a compatible server may not say
+			report(free)
+		}
 	}
 	persistence := locker.Finding{Topic: "persistence", Message: "locks survive a crash"}
 	if server.unsynced() {
@@ -54,6 +61,24 @@ func (s *store) review(ctx context.Context) ([]locker.Finding, error) {
 		})
 	}
 	return findings, nil
+}
+
+// freeConns returns how many more connections the server would accept.
+func (s *store) freeConns(c session) (free int, err error) {
+	if s.sql.numbered {
+		err = c.query(func(rows *sql.Rows) error { return rows.Scan(&free) }, backend.PostgresFreeConns)
+		return free, err
+	}
+	var limit, userLimit, open int
+	limitsErr := c.query(func(rows *sql.Rows) error { return rows.Scan(&limit, &userLimit) },
+		"SELECT @@max_connections, @@max_user_connections LIMIT 1")
+	openErr := c.query(func(rows *sql.Rows) error { return rows.Scan(new(string), &open) },
+		"SHOW GLOBAL STATUS LIKE 'Threads_connected'")
+	if err := errors.Join(limitsErr, openErr); err != nil || userLimit <= 0 {
+		return limit - open, err
+	}
+	own, err := c.texts("SHOW PROCESSLIST") // the user's own, unless it has the PROCESS privilege
+	return min(limit-open, userLimit-len(own)), err
 }
 
 // postgresSays reports whether the server is PostgreSQL and the query returns true. A compatible

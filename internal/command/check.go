@@ -22,10 +22,11 @@ passes with a warning.
 
 The suite uses only keys that start with conformance/, and removes them.
 Records of released locks may remain for two minutes. A run takes about 30
-times the TTL and at least 15 seconds, and up to 75 connections if locks are
-tied to sessions. A slow network or a busy machine can cause liveness
-failures: set CI=true to allow five times as much delay. On Kubernetes and
-S3 the suite uses fewer keys.
+times the TTL and at least 15 seconds. On PostgreSQL and MySQL it leaves half
+of the server's free connections alone, unless --at-once is raised. It then
+takes longer, and skips the checks that need more. A slow network or a busy
+machine can cause liveness failures: set CI=true to allow five times as much
+delay. On Kubernetes and S3 the suite uses fewer keys.
 
 Examples:
   locker check --review redis://db1:6379
@@ -45,7 +46,7 @@ func checkCommand() *cli.Command {
 				Usage: "the TTL of the test locks",
 			},
 			&cli.IntFlag{
-				Name: "at-once", Destination: &h.AtOnce, Value: 4,
+				Name: "at-once", Destination: &h.AtOnce, Value: defaultAtOnce,
 				Usage: "run `N` checks at a time; fewer need fewer connections",
 			},
 			&durationFlag{
@@ -98,7 +99,11 @@ func check(ctx context.Context, t target, h conformance.Harness, r *report) erro
 		return err
 	}
 	defer admin.Close()
-	_ = r.review(ctx, admin) // a failure is reported as a finding
+	reviewCtx := ctx
+	if h.AtOnce <= defaultAtOnce {
+		t, reviewCtx = t.withSmallPool(), limitingConns(ctx, &h)
+	}
+	_ = r.review(reviewCtx, admin) // a failure is reported as a finding
 
 	used := new(usedKeys)
 	stopProgress := r.showProgress()

@@ -108,6 +108,8 @@ func skipReason(result conformance.Result) string {
 	switch {
 	case result.Needs == "Records":
 		return "could create a table or a directory for job records"
+	case result.Needs == "MaxConns":
+		return "needs more than half of the server's free connections"
 	case result.Needs != "" && result.Needs != "Process":
 		return "needs control of the server"
 	case strings.Contains(result.Seen, "not exercised"):

@@ -89,7 +89,7 @@ func TestCheckOnServers(t *testing.T) {
 		s.begin()
 		select {
 		case <-s.done:
-		case <-time.After(3 * time.Minute):
+		case <-time.After(6 * time.Minute):
 		}
 		s.ends(0, ` 0 failed, `)
 		// A check that was repeated after a stall names the source of its failure.

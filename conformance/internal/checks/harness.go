@@ -31,6 +31,7 @@ type Harness struct {
 	Soak        time.Duration
 	Records     bool
 	Frugal      bool
+	MaxConns    int
 
 	StrictLoad, StrictRoutine bool
 }

@@ -182,6 +182,7 @@ type suite struct {
 	ahead func() time.Duration              // wallAhead, except in tests
 	late  func(due time.Time) time.Duration // time.Since, except in tests
 
+	conns    connLimit
 	reported sync.Map // for each common problem, the name of the check that described it
 }
 
@@ -249,9 +250,13 @@ func (s *suite) runChecks(ctx context.Context, checks []check, report func(Resul
 	})
 }
 
-// once runs one check under a watchdog, and then looks for leaked goroutines.
-func (s *suite) once(ctx context.Context, r check) Result {
-	t := &trial{began: time.Now(), suite: s, check: r, id: strings.ToLower(rand.Text()[:10])}
+func (s *suite) newTrial(r check) *trial {
+	return &trial{began: time.Now(), suite: s, check: r, id: strings.ToLower(rand.Text()[:10])}
+}
+
+// runTrial runs one check under a watchdog, and then looks for leaked goroutines.
+func (s *suite) runTrial(ctx context.Context, t *trial) Result {
+	r := t.check
 	if r.needs&needEndWait != 0 && s.EndWait == nil && !s.caps.Fair {
 		t.record(Skipped, "the backend does not queue its waiters")
 		return t.result()
@@ -271,6 +276,7 @@ func (s *suite) once(ctx context.Context, r check) Result {
 	}
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
+	t.cancel = cancel
 	t.ctx = pprof.WithLabels(ctx, pprof.Labels(labelKey, t.id))
 	done := make(chan struct{})
 	go func() {

@@ -9,6 +9,7 @@ import (
 	"path/filepath"
 	"runtime/pprof"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/google/uuid"
@@ -42,6 +43,9 @@ type trial struct {
 	check check
 	id    string
 	ctx   context.Context // canceled when the check returns or its watchdog fires
+
+	cancel  context.CancelCauseFunc
+	crowded atomic.Bool // it was canceled for lack of connections
 
 	began   time.Time
 	journal journal
@@ -136,7 +140,11 @@ func (t *trial) outside(what string, f func(context.Context) error) {
 
 // network returns a new Network, which must have no open connections at the end of the check.
 func (t *trial) network() *Network {
-	net := faultnet.NewNetwork()
+	var admit faultnet.Admit
+	if t.MaxConns > 0 {
+		admit = t.admit
+	}
+	net := faultnet.NewLimitedNetwork(admit)
 	t.mu.Lock()
 	t.networks = append(t.networks, net)
 	t.mu.Unlock()

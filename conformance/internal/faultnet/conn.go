@@ -231,7 +231,7 @@ func (c *conn) reset(why error) {
 	c.broken = why
 	c.up, c.down = nil, nil
 	c.landing, c.unanswered = 0, false
-	if tcp, ok := c.real.(*net.TCPConn); ok {
+	if tcp, ok := asTCP(c.real); ok {
 		_ = tcp.SetLinger(0) // send RST; if this fails, FIN will do
 	}
 	_ = c.real.Close()

@@ -27,6 +27,7 @@ type Network struct {
 	deaf    chan struct{} // that channel, from the first dropped reply until the reset
 	closed  bool
 
+	admit    Admit // nil without a limit; never changes
 	observer func(event string)
 	labelBy  func(written []byte) string
 	gates    map[string]bool                   // the labels that have a Gate
@@ -88,7 +89,7 @@ func (n *Network) DialContext(ctx context.Context, network, addr string) (net.Co
 		return nil, &net.OpError{Op: "dial", Net: network, Err: err}
 	}
 	var dialer net.Dialer
-	real, err := dialer.DialContext(ctx, network, addr)
+	real, err := n.dialAdmitted(func() (net.Conn, error) { return dialer.DialContext(ctx, network, addr) })
 	if err != nil {
 		return nil, err
 	}

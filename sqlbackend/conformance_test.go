@@ -22,13 +22,14 @@ func (d database) harness(t *testing.T, url string) conformance.Harness {
 	t.Helper()
 	operator := open(t, d.url, locker.Config{})
 	return conformance.Harness{
-		TTL:        2 * time.Second,
-		AtOnce:     10,
-		StrictLoad: true,
-		Records:    true,
-		Open:       pgtest.Opener(url),
-		Small:      pgtest.Opener(url + "&max_conns=2"),
-		Process:    pgtest.Process(url),
+		TTL:           2 * time.Second,
+		AtOnce:        10,
+		StrictLoad:    true,
+		StrictRoutine: true,
+		Records:       true,
+		Open:          pgtest.Opener(url),
+		Small:         pgtest.Opener(url + "&max_conns=2"),
+		Process:       pgtest.Process(url),
 		Server: conformance.Server{
 			Pause: d.server.Pause, Resume: d.server.Resume,
 			Crash: d.server.Crash, Restart: d.server.Restart, Wipe: d.server.Wipe,

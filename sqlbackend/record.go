@@ -85,7 +85,7 @@ func mysqlRecords(table, mayWrite string) pgrecord.Statements {
 }
 
 func (s *store) writeArgs(rec locker.Record) []any {
-	key, token, seq, value := []byte(rec.Key), int64(rec.Token), int64(rec.Seq), slices.Clone(rec.Value)
+	key, token, seq, value := []byte(rec.Key), int64(rec.Token), int64(rec.Seq), rec.Value
 	if s.sql.numbered {
 		return []any{s.sql.name, key, token, seq, value}
 	}
@@ -131,18 +131,20 @@ func (s *store) ClaimRecord(ctx context.Context, key string, token uint64) (lock
 }
 
 func (s *store) WriteRecord(ctx context.Context, rec locker.Record) error {
-	return s.changeRecord(ctx, locker.ErrStaleToken, s.records.Write, s.writeArgs(rec)...)
+	rec.Value = slices.Clone(rec.Value) // the statement may outlive the call
+	// Each try needs a version of its own, or MySQL would not count a repeat after a lost reply.
+	return s.changeRecord(ctx, locker.ErrStaleToken, s.records.Write, func() []any { return s.writeArgs(rec) })
 }
 
 func (s *store) DeleteRecord(ctx context.Context, key string) error {
-	return s.changeRecord(ctx, nil, s.records.Delete, s.sql.name, []byte(key))
+	return s.changeRecord(ctx, nil, s.records.Delete, func() []any { return []any{s.sql.name, []byte(key)} })
 }
 
 // changeRecord executes a write, and returns noMatch if the table or a matching row does not exist.
-func (s *store) changeRecord(ctx context.Context, noMatch error, statement string, args ...any) error {
+func (s *store) changeRecord(ctx context.Context, noMatch error, statement string, args func() []any) error {
 	var unknown bool // an earlier try may have changed the row
 	rows, err := trusted(ctx, s, recording, func(c session) (int64, error) {
-		rows, err := c.exec(statement, args...)
+		rows, err := c.exec(statement, args()...)
 		switch {
 		case err != nil:
 			unknown = unknown || !classify(err).Refused()

@@ -36,11 +36,7 @@ var backends = []backend{
 
 // knownFailures match the names of the cases that are skipped if they fail. Remove an entry with
 // the fix.
-var knownFailures = []*regexp.Regexp{
-	regexp.MustCompile(`/postgres-table/`),
-	regexp.MustCompile(`/pgbouncer-table/`),
-	regexp.MustCompile(`/mariadb-table/`),
-}
+var knownFailures []*regexp.Regexp
 
 // dialFunc makes a client's connections.
 type dialFunc = func(ctx context.Context, network, addr string) (net.Conn, error)

@@ -149,6 +149,7 @@ type Renewer interface {
 	// It SHOULD ignore the entry's Version, which is out of date after a lost reply.
 	//
 	// The version MUST be empty for a record that was not written, and may be empty if that is unknown.
-	// The Backend then falls back to Get and Put for that record.
+	// The Backend then falls back to Get and Put for that record. Renew SHOULD skip a record that it
+	// would have to wait for, so that one key's trouble does not delay the others.
 	Renew(ctx context.Context, entries []Entry) ([]Version, error)
 }

@@ -4,7 +4,7 @@ import (
 	"context"
 
 	"github.com/locker/locker/conformance"
-	backends "github.com/locker/locker/internal/backend"
+	common "github.com/locker/locker/internal/backend"
 )
 
 // defaultAtOnce is the default of --at-once. A higher value lifts the limit on connections.
@@ -17,7 +17,7 @@ const uncountedConns = 8
 // limitingConns returns the context for a review that makes h leave half of the server's free
 // connections alone, if the backend counts them.
 func limitingConns(ctx context.Context, h *conformance.Harness) context.Context {
-	return backends.WithFreeConns(ctx, func(free int) { h.MaxConns = max(1, free/2-uncountedConns) })
+	return common.WithFreeConns(ctx, func(free int) { h.MaxConns = max(1, free/2-uncountedConns) })
 }
 
 // withSmallPool keeps the suite's many clients of a lock table from opening eight connections each.

@@ -116,7 +116,8 @@ func (b *Backend) renewWithRetry(ctx context.Context, r *request) error {
 // confirm completes the renewal that accompanied a grant, and renews again if it does not count.
 func (b *Backend) confirm(ctx context.Context, r *request, renewal *lease.Renewal, term uint64) error {
 	err := renewal.Confirm(0, term)
-	if errors.Is(err, locker.ErrUnavailable) && ctx.Err() == nil {
+	repeatable := errors.Is(err, locker.ErrUnavailable) || rpc.StaleToken(err)
+	if repeatable && ctx.Err() == nil {
 		return b.renewWithRetry(ctx, r)
 	}
 	return err

@@ -20,6 +20,7 @@ import (
 
 	"github.com/locker/locker"
 	"github.com/locker/locker/etcdbackend/internal/rpc"
+	"github.com/locker/locker/internal/backend"
 )
 
 const (
@@ -50,6 +51,8 @@ type Reply struct {
 	Found bool
 	// Term is the Raft term of the member that replied, read before the lease was renewed.
 	Term uint64
+	// Err is set if the server has refused this lease alone.
+	Err error
 }
 
 // Sender sends keepalives. Each Send has a stream to itself.
@@ -58,7 +61,8 @@ type Sender struct {
 	client   pb.LeaseClient
 	conn     *rpc.Conn
 	idle     chan *stream
-	opening  chan struct{} // semaphore
+	opening  chan struct{}    // semaphore
+	denied   backend.Finished // leases that the user recently could not renew
 
 	mu      sync.Mutex
 	term    uint64          // the highest that was observed, or 0
@@ -110,9 +114,9 @@ func (s *Sender) ForgetTerm(term uint64) {
 	}
 }
 
-// Send renews each lease once. If an idle stream fails, it tries a new one.
-// It must run as an [rpc.Attempt].
-func (s *Sender) Send(ctx context.Context, ids []clientv3.LeaseID) ([]Reply, error) {
+// sendAll renews the leases on one stream. If an idle stream fails, it tries a new one. With an error
+// it returns the replies that came before.
+func (s *Sender) sendAll(ctx context.Context, ids []clientv3.LeaseID) ([]Reply, error) {
 	if rpc.CopyOf(ctx).Hedge { // the idle streams may all lead to the frozen member
 		return s.sendOnNew(ctx, ids, func() {})
 	}
@@ -130,14 +134,14 @@ func (s *Sender) Send(ctx context.Context, ids []clientv3.LeaseID) ([]Reply, err
 			}
 		}
 		replies, err := s.exchange(ctx, idle, ids)
-		if err == nil || ctx.Err() != nil {
+		if err == nil || isDenied(err) || ctx.Err() != nil {
 			return replies, err
 		}
 		s.Reset() // the others have probably broken too, or have the same expired auth token
 	}
 }
 
-// sendOnNew is Send on a new stream. It calls opened once the first login is over.
+// sendOnNew is sendAll on a new stream. It calls opened once the first login is over.
 func (s *Sender) sendOnNew(ctx context.Context, ids []clientv3.LeaseID, opened func()) (replies []Reply, err error) {
 	for i := range maxLearners {
 		var st *stream
@@ -197,7 +201,7 @@ func (s *Sender) roundTrip(st *stream, ids []clientv3.LeaseID, request *rpc.Copy
 		resp, err := st.Recv()
 		switch err := s.conn.Verify(resp.GetHeader(), err); {
 		case err != nil:
-			return nil, err
+			return replies[:i], err
 		case resp.TTL < 0: // for an unknown lease, a member replies 0 and the proxy -1
 			return nil, ErrProxy
 		case resp.ID != int64(id):

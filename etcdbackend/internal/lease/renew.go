@@ -1,6 +1,7 @@
 package lease
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 
@@ -20,7 +21,7 @@ type keepalives = rpc.Batcher[clientv3.LeaseID, keepalive.Reply]
 // KeepAlive renews a waiter's lease, and retries through short outages. It does not advance Start.
 func (p *Pool) KeepAlive(ctx context.Context, id clientv3.LeaseID) (found bool, err error) {
 	r := rpc.Retry(ctx, func(ctx context.Context) rpc.Result[keepalive.Reply] { return p.waiting.Do(ctx, id)[0] })
-	return r.Reply.Found, r.Err
+	return r.Reply.Found, cmp.Or(r.Err, r.Reply.Err)
 }
 
 // Renewal is a set of keepalives that have yet to be confirmed.
@@ -73,6 +74,8 @@ func (r *Renewal) Confirm(i int, term uint64) error {
 	switch result := r.results[i]; {
 	case result.Err != nil:
 		return result.Err
+	case result.Reply.Err != nil:
+		return result.Reply.Err
 	case result.Reply.Term < term:
 		r.pool.sender.Reset() // that member may be partitioned from the new leader
 		return errUnconfirmed

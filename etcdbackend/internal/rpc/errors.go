@@ -48,6 +48,12 @@ func rejected(err error) bool {
 	return slices.ContainsFunc(rejections, func(target error) bool { return errors.Is(err, target) })
 }
 
+// StaleToken reports whether a member has refused a request's auth token. The client library gets a
+// new one and repeats a request once, but not a stream, and another member may not know it yet.
+func StaleToken(err error) bool {
+	return errors.Is(err, rpctypes.ErrInvalidAuthToken) || errors.Is(err, rpctypes.ErrAuthOldRevision)
+}
+
 // tlsRejected reports whether either side refused the TLS handshake. gRPC keeps only the text of
 // such an error, under the code Unavailable.
 func tlsRejected(err error) bool { return strings.Contains(err.Error(), " tls: ") }

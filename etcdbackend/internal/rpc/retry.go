@@ -16,6 +16,8 @@ const (
 	// silentAfter is how long an interrupted call must have waited for the server to count as
 	// unavailable.
 	silentAfter = time.Second
+	// maxStaleTokens is how often a call is repeated after its auth token was refused.
+	maxStaleTokens = 2
 )
 
 // Do is [Send] within [Retry].
@@ -29,17 +31,22 @@ func Retry[T any](ctx context.Context, try func(context.Context) Result[T]) Resu
 	ctx, cancel := context.WithTimeout(ctx, Timeout)
 	defer cancel()
 	var outage error // the latest transient error
-	copies := 0
+	copies, staleTokens := 0, 0
 	for delay := 20 * time.Millisecond; ; delay = min(2*delay, 160*time.Millisecond) {
 		r := try(ctx)
 		r.Copies += copies
+		repeatable := transient(r.Err)
+		if StaleToken(r.Err) {
+			staleTokens++
+			repeatable = staleTokens <= maxStaleTokens
+		}
 		switch {
 		case r.Err == nil:
 			return r
 		case ctx.Err() != nil:
 			r.Err = cmp.Or(outage, r.Err)
 			return r
-		case !transient(r.Err) || !Sleep(ctx, delay+rand.N(delay)):
+		case !repeatable || !Sleep(ctx, delay+rand.N(delay)):
 			return r
 		}
 		outage, copies = r.Err, r.Copies

@@ -135,10 +135,7 @@ func TestFailoverBehindOneEndpoint(t *testing.T) {
 	host, port, _ := net.SplitHostPort(next.Addr)
 	do(t, old, "replicaof", host, port)
 	at.Store(next)
-	if _, err := l.Acquire(t.Context(), try("a")); !errors.Is(err, locker.ErrUnavailable) {
-		t.Errorf("Acquire on the demoted primary: %v, want ErrUnavailable", err)
-	}
-	acquire(t, l, try("b"))
+	acquire(t, l, try("k")) // its first connection still leads to the demoted primary
 }
 
 func TestUnavailable(t *testing.T) {

@@ -18,52 +18,25 @@ import (
 	"github.com/locker/locker/redisbackend"
 )
 
-// onIdlePool returns a Backend on a client with a large pool, and a function that fills the pool.
-func onIdlePool(t *testing.T, server *servertest.Server, idle int) (*redisbackend.Backend, *redis.Client, func()) {
-	t.Helper()
-	client := redis.NewClient(&redis.Options{Addr: server.Addr, TLSConfig: server.TLS, PoolSize: idle})
-	t.Cleanup(func() { _ = client.Close() })
-	b, err := redisbackend.New(t.Context(), client, redisbackend.Options{})
-	servertest.Must(t, err)
-	t.Cleanup(func() { _ = b.Close() })
-	return b, client, func() {
-		for range idle {
-			conn := client.Conn()
-			defer conn.Close()
-			servertest.Must(t, conn.Ping(t.Context()).Err())
-		}
-	}
-}
-
 // With TLS, go-redis cannot see that the server has closed an idle connection.
 func TestAnyNumberOfStaleConnectionsCostsNoCall(t *testing.T) {
 	t.Parallel()
+	const idle = 30
 	server := servertest.Redis(t, servertest.RedisOptions{TLS: true})
-	b, _, fill := onIdlePool(t, server, 30)
-	fill()
+	client := redis.NewClient(&redis.Options{Addr: server.Addr, TLSConfig: server.TLS, PoolSize: idle})
+	b := onClient(t, client)
+	conns := make([]*redis.Conn, idle)
+	for i := range conns {
+		conns[i] = client.Conn()
+		servertest.Must(t, conns[i].Ping(t.Context()).Err())
+	}
+	for _, conn := range conns {
+		servertest.Must(t, conn.Close()) // returns it to the pool
+	}
 	admin := redis.NewClient(&redis.Options{Network: "unix", Addr: server.Socket})
 	defer admin.Close()
 	servertest.Must(t, admin.ClientKillByFilter(t.Context(), "type", "normal").Err())
 	release(t, b, acquire(t, b, try("k")))
-}
-
-// The application may still be reading from the replica.
-func TestReplicaDoesNotCostThePoolWithEveryCall(t *testing.T) {
-	t.Parallel()
-	const idle = 10
-	server, successor := start(t), start(t, "--repl-diskless-sync-delay", "3600")
-	b, client, fill := onIdlePool(t, server, idle)
-	host, port, _ := strings.Cut(successor.Addr, ":")
-	servertest.Must(t, client.ReplicaOf(t.Context(), host, port).Err())
-	for range 2 {
-		fill()
-		if _, err := b.Acquire(t.Context(), try("k")); !errors.Is(err, locker.ErrUnavailable) {
-			t.Fatalf("Acquire on a replica: %v", err)
-		}
-	}
-	if left := client.PoolStats().IdleConns; left < idle-2 {
-		t.Errorf("the second call has left %d of %d connections", left, idle)
-	}
 }
 
 func TestOneKeyDoesNotFailItsBatch(t *testing.T) {

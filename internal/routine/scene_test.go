@@ -87,8 +87,10 @@ func play(t *testing.T, subj subject, e event, a action) error {
 
 func newScene(t *testing.T, subj subject) *scene {
 	t.Helper()
-	ctx, cancel := context.WithTimeout(t.Context(), sceneTimeout)
-	t.Cleanup(cancel)
+	// The context has no deadline, which would make some backends more patient.
+	ctx, cancel := context.WithCancel(t.Context())
+	timer := time.AfterFunc(sceneTimeout, cancel)
+	t.Cleanup(func() { timer.Stop() })
 	s := &scene{subject: subj, t: t, ctx: ctx, net: newNetwork(t, subj.deployment), keys: "routine/" + rand.Text() + "/"}
 	var err error
 	s.app, err = s.open()

@@ -208,7 +208,7 @@ func (b *batcher) tick() {
 // work sends batches on l, or on a new connection if l is nil.
 func (b *batcher) work(l link) {
 	var err error
-	fresh := l == nil
+	fresh, began := l == nil, time.Now()
 	if fresh {
 		l, err = b.connect()
 	} else {
@@ -218,14 +218,15 @@ func (b *batcher) work(l link) {
 	defer func() { closeAll(stale) }()
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	if !fresh {
+	if fresh {
+		b.finishConnect(err)
+	} else {
 		b.starting = false
-	} else if b.connecting, b.failed = b.connecting-1, err != nil; err == nil && !b.borrowed {
-		b.waiting = time.Time{}
 	}
 	switch {
 	case err != nil && b.workers-1 == b.connecting && len(b.idle) == 0: // nothing could serve them
-		b.drop(err, everything)
+		// What closed this connection may have been over before a later request arrived.
+		b.drop(err, func(r *Request) bool { return !isBroken(err) || !r.added.After(began) })
 	case err != nil:
 	case b.serve(l):
 		b.idle = append(b.idle, l)
@@ -239,6 +240,15 @@ func (b *batcher) work(l link) {
 		}
 	}
 	b.dispatch(time.Now())
+}
+
+// finishConnect notes the result of an attempt to connect. The caller holds mu.
+func (b *batcher) finishConnect(err error) {
+	b.connecting--
+	b.failed = err != nil
+	if err == nil && !b.borrowed {
+		b.waiting = time.Time{}
+	}
 }
 
 // serve sends batches while the queue is ripe, and reports whether l can be used again. The caller

@@ -3,6 +3,7 @@ package transport
 import (
 	"context"
 	"errors"
+	"io"
 	"slices"
 	"sync"
 	"testing"
@@ -244,6 +245,30 @@ func TestCloseGivesUpOnASilentServer(t *testing.T) {
 		go s.Close()
 		if res := sent.Wait(); !errors.Is(res.Err, errClosed) || time.Since(s.began) != slowReply {
 			t.Errorf("got %+v after %v", res, time.Since(s.began))
+		}
+	})
+}
+
+func TestBrokenHandshakeFailsOnlyEarlierCalls(t *testing.T) {
+	faketime.Test(t, func(t *testing.T) {
+		s := newFakeServer(t, 1)
+		results := []error{io.EOF, nil}
+		s.dial = func() (err error) {
+			time.Sleep(time.Second)
+			err, results = results[0], results[1:]
+			return err
+		}
+		earlier := s.call(t.Context(), script.Normal)
+		time.Sleep(time.Millisecond)
+		later := s.call(t.Context(), script.Normal)
+		time.Sleep(3 * time.Second)
+		synctest.Wait()
+		if !errors.Is(earlier.Wait().Err, io.EOF) || len(s.batches) != 1 {
+			t.Fatalf("the first call got %v, and %v was sent", earlier.Wait().Err, s.batches)
+		}
+		s.answer()
+		if err := later.Wait().Err; err != nil {
+			t.Error(err)
 		}
 	})
 }

@@ -126,6 +126,11 @@ func (p *borrowedPool) flushSilent() bool {
 	return p.healthy
 }
 
+// flushSoon runs flushSilent in the background.
+func (p *borrowedPool) flushSoon() {
+	p.node.gate.Go(func(context.Context) { p.flushSilent() })
+}
+
 // pingIdle returns when the pings have had time to take their connections.
 func (p *borrowedPool) pingIdle() {
 	gate := p.node.gate

@@ -38,6 +38,10 @@ func (c *conn) send(batch []*Request) (again []*Request, usable bool) {
 	}
 	ctx, cancel := c.node.limit(ctx, Timeout)
 	defer cancel()
+	if pool := c.node.pool; pool != nil {
+		// A caller with a short timeout tries again before this batch fails.
+		defer time.AfterFunc(hungAfter, pool.flushSoon).Stop()
+	}
 	if r := batch[0]; r.query != nil {
 		r.result.Err = r.query(ctx, c.client)
 	} else {

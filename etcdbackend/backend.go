@@ -136,7 +136,10 @@ func (b *Backend) checkServer(ctx context.Context, logger *slog.Logger) error {
 	checks.Go(func() { accessErr = b.queues.Probe(ctx) })
 	checks.Go(func() { b.minTTL, leaseErr = b.leases.MinTTL(ctx) })
 	checks.Wait()
-	return cmp.Or(proxyErr, accessErr, leaseErr, b.conn.Mixed())
+	if b.conn.Mixed() != nil { // that endpoint has replied after the survey
+		return rpc.ErrMixed
+	}
+	return cmp.Or(proxyErr, accessErr, leaseErr)
 }
 
 // refuseProxy detects etcd's grpc-proxy in two ways. By default the proxy lists itself as a member

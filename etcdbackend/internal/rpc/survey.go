@@ -28,7 +28,8 @@ func waitForOthers(replied, endpoints int, took time.Duration) time.Duration {
 	return surveyTimeout
 }
 
-var errMixed = errors.New("the endpoints belong to different etcd clusters, which would grant " +
+// ErrMixed is a mistake in the list of endpoints.
+var ErrMixed = errors.New("the endpoints belong to different etcd clusters, which would grant " +
 	"the same lock twice; compare them with etcdctl endpoint status -w json")
 
 // identity is an endpoint's cluster ID, or 0 if it has not told it.
@@ -73,7 +74,7 @@ collect:
 		}
 	}
 	if !c.agree(slices.Collect(maps.Values(known))) {
-		return nil, errMixed
+		return nil, ErrMixed
 	}
 	return slices.DeleteFunc(endpoints, func(endpoint string) bool { return known[endpoint] != 0 }), nil
 }

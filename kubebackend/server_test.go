@@ -49,6 +49,7 @@ func TestOnServer(t *testing.T) {
 	t.Run("permissions", c.testPermissions)
 	t.Run("named Leases", c.testNamedLeases)
 	t.Run("missing namespace", c.testMissingNamespace)
+	t.Run("permits", c.testPermitWaiterIsQuiet)
 	t.Run("two servers", c.testTwoServers)
 	t.Run("format", c.testFormat)
 	t.Run("clean-up", c.testCleanUp)
@@ -199,6 +200,51 @@ func (c cluster) testMissingNamespace(t *testing.T) {
 		return err == nil && l.Close() == nil
 	})
 	servertest.WantFinding(t, open(t, rawURL, locker.Config{}), "namespace", locker.SeverityWarning, `"shpo" does not exist`)
+}
+
+// meter counts the watches and the other requests of a client.
+type meter struct{ watches, others atomic.Int32 }
+
+func (m *meter) RoundTrip(r *http.Request) (*http.Response, error) {
+	if r.URL.Query().Has("watch") {
+		m.watches.Add(1)
+	} else {
+		m.others.Add(1)
+	}
+	return http.DefaultTransport.RoundTrip(r)
+}
+
+func (c cluster) testPermitWaiterIsQuiet(t *testing.T) {
+	const permits = 8
+	holder, err := locker.Open(t.Context(), c.URL, locker.WithPermits(permits))
+	servertest.Must(t, err)
+	defer holder.Close()
+	var last *locker.Lock
+	for range permits {
+		last, err = holder.Acquire(t.Context(), "uploads")
+		servertest.Must(t, err)
+	}
+	var sent meter
+	_, server, _ := strings.Cut(c.proxy(t, c.URL, 0), "server=")
+	b, err := kubebackend.New(t.Context(), &http.Client{Transport: &sent}, server, kubebackend.Options{Namespace: "default"})
+	servertest.Must(t, err)
+	defer b.Close()
+	waiter, err := locker.New(b, locker.WithPermits(permits))
+	servertest.Must(t, err)
+	defer waiter.Close()
+	granted := make(chan error, 1)
+	go func() {
+		_, err := waiter.Acquire(t.Context(), "uploads")
+		granted <- err
+	}()
+	servertest.Eventually(t, "every permit is watched", func() bool { return sent.watches.Load() >= permits })
+	before := sent.others.Load()
+	time.Sleep(3 * time.Second) // twelve polls
+	if n := sent.others.Load() - before; n > 2*permits {
+		t.Errorf("the waiter sent %d requests in 3 s", n)
+	}
+	servertest.Must(t, last.Release(t.Context()))
+	servertest.Must(t, servertest.Receive(t, granted))
 }
 
 // testTwoServers holds locks through a balancer whose first connection leads to a server that fails.

@@ -15,6 +15,7 @@ import (
 	"github.com/aws/aws-sdk-go-v2/config"
 	"github.com/aws/aws-sdk-go-v2/service/s3"
 	"github.com/aws/aws-sdk-go-v2/service/s3/types"
+	"github.com/aws/smithy-go/logging"
 
 	"github.com/locker/locker"
 )
@@ -67,6 +68,7 @@ func open(ctx context.Context, cfg locker.Config) (locker.Locker, error) {
 
 // apply overrides the SDK's configuration, which may also name an endpoint.
 func (s settings) apply(o *s3.Options) {
+	o.Logger = logging.Nop{} // the SDK would print a warning for each reply that is cut off
 	// The probe adds a checksum if the bucket demands one.
 	o.RequestChecksumCalculation = aws.RequestChecksumCalculationWhenRequired
 	o.ResponseChecksumValidation = aws.ResponseChecksumValidationWhenRequired

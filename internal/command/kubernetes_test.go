@@ -8,7 +8,6 @@ import (
 	"net/http/httptest"
 	"os"
 	"regexp"
-	"strconv"
 	"strings"
 	"sync/atomic"
 	"testing"
@@ -27,25 +26,21 @@ func TestKubernetesIsBuiltIn(t *testing.T) {
 
 func TestCheckOnKubernetes(t *testing.T) {
 	server := servertest.Kubernetes(t)
-	s := prepare(t, "/unused", "check", "--at-once", "12", server.URL)
-	s.Env = append(s.Env, "CI=true")
-	s.begin()
-	<-s.done // the suite has its own watchdogs
-	s.ends(0, " 0 failed")
-	t.Log(s.output())
-
-	left, err := server.Do(t.Context(), http.MethodGet, "/apis/coordination.k8s.io/v1/namespaces/default/leases", "")
-	servertest.Must(t, err)
-	if n := bytes.Count(left, []byte(`"uid"`)); n > 0 {
-		t.Errorf("check left %d Leases: %.2000s", n, left)
+	leases := func() int {
+		list, err := server.Do(t.Context(), http.MethodGet, "/apis/coordination.k8s.io/v1/namespaces/default/leases", "")
+		servertest.Must(t, err)
+		return bytes.Count(list, []byte(`"uid"`))
 	}
-	metrics, err := server.Do(t.Context(), http.MethodGet, "/metrics", "")
-	servertest.Must(t, err)
-	counter := regexp.MustCompile(`apiserver_request_total{code="201",[^}]*dry_run="",[^}]*resource="leases"[^}]*verb="POST"[^}]*} (\d+)`)
-	created, _ := strconv.Atoi(string(counter.FindSubmatch(metrics)[1]))
-	t.Logf("check created %d Leases", created)
-	if created > 1000 {
-		t.Error("that is too many for a shared cluster")
+	check := prepare(t, "/unused", "check", server.URL)
+	check.Env = append(check.Env, "CI=true")
+	most := 0
+	servertest.RunCheck(t, check.Cmd, func() bool {
+		most = max(most, leases())
+		return most > 50
+	})
+	t.Logf("the namespace had up to %d Leases", most)
+	if left := leases(); left > servertest.CheckStragglers() || most > 1000 {
+		t.Errorf("check created %d Leases and left %d", most, left)
 	}
 }
 

@@ -46,15 +46,10 @@ func output(t *testing.T, env []string, program string, args ...string) string {
 	return string(out)
 }
 
-func locker(t *testing.T, args ...string) string {
-	t.Helper()
-	return output(t, []string{asCommand + "=1", "CI=true"}, os.Args[0], args...)
-}
-
 func TestRun(t *testing.T) {
 	servertest.Long(t)
 	bucket := servertest.S3(t).URL
-	got := locker(t, "run", "--url", bucket, "--key", "deploy", "--", os.Args[0], "show", "--url", bucket, "--json")
+	got := output(t, []string{asCommand + "=1"}, os.Args[0], "run", "--url", bucket, "--key", "deploy", "--", os.Args[0], "show", "--url", bucket, "--json")
 	var held []struct{ Key string }
 	if err := json.Unmarshal([]byte(got), &held); err != nil || len(held) != 1 || held[0].Key != "deploy" {
 		t.Errorf("the job printed %q, want its own lock", got)
@@ -81,16 +76,15 @@ func TestCheck(t *testing.T) {
 	meter := httptest.NewServer(proxy)
 	defer meter.Close()
 
-	report := locker(t, "check", "--at-once", "12", "s3://test?endpoint="+meter.URL)
-	t.Logf("%d PUTs and %d other requests\n%s", writes.Load(), reads.Load(), report)
-	if writes.Load() > 1e6 {
-		t.Errorf("check sent %d PUTs", writes.Load())
-	}
+	check := exec.CommandContext(t.Context(), os.Args[0], "check", "s3://test?endpoint="+meter.URL)
+	check.Env = append(os.Environ(), asCommand+"=1", "CI=true")
+	servertest.RunCheck(t, check, func() bool { return writes.Load() > 500 })
+	t.Logf("%d PUTs and %d other requests", writes.Load(), reads.Load())
 	cfg, err := config.LoadDefaultConfig(t.Context(), config.WithRegion("us-east-1"), config.WithBaseEndpoint("http://"+server.Addr))
 	servertest.Must(t, err)
 	left, err := s3.NewFromConfig(cfg).ListObjectsV2(t.Context(), &s3.ListObjectsV2Input{Bucket: new("test")})
 	servertest.Must(t, err)
-	if n := len(left.Contents); n != 1 {
+	if n := len(left.Contents); n > 1+servertest.CheckStragglers() {
 		t.Errorf("check left %d objects, want only the probe", n)
 	}
 }

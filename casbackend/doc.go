@@ -5,6 +5,7 @@
 // [Streamer] for prompt handoff, [Lister] for List, [Renewer] to renew many locks at once, and
 // [Deleter] or [Pruner] to have unused records removed. A store whose clock counts whole seconds
 // must implement [CoarseClock]. A [Limiter] bounds the requests of a store whose client does not.
+// An error that matches [ErrTransient] gets the call up to two more tries.
 //
 // An uncontended Acquire takes two requests. Extend and Release take one each. Waiters are not
 // queued. A waiter that keeps being overtaken says so in a record of its own. A Backend that keeps

@@ -105,9 +105,7 @@ func Send[T any](ctx context.Context, l *Limiter, update bool, request func(cont
 	}
 	detached, cancel := context.WithTimeout(detached, attemptTimeout)
 	f, done := l.stalls.begin(), make(chan struct{})
-	if isReplaceable(ctx) {
-		context.AfterFunc(f.overtaken, cancel)
-	}
+	f.replaceIfOvertaken(ctx, cancel)
 	var result T
 	go func() {
 		defer leave()

@@ -149,11 +149,18 @@ func (s *stalls) overtakeSentBefore(probe time.Time) {
 	}
 }
 
-// isReplaceable reports whether a request may be canceled while its caller waits. A renewal may not:
-// the locker.Client sends another beside it, and a slow write may still succeed.
-func isReplaceable(ctx context.Context) bool {
+// replaceIfOvertaken cancels a request whose caller, with ctx, will repeat it. A renewal keeps running
+// until just before its timeout: the locker.Client sends another beside it, and a slow write may succeed.
+func (f *flight) replaceIfOvertaken(ctx context.Context, cancel context.CancelFunc) {
 	repeatable, _ := ctx.Value(replaceableKey{}).(bool)
-	return repeatable && ctx.Value(renewalKey{}) == nil
+	deadline, hasDeadline := ctx.Deadline()
+	switch {
+	case !repeatable:
+	case ctx.Value(renewalKey{}) == nil:
+		context.AfterFunc(f.overtaken, cancel)
+	case hasDeadline:
+		context.AfterFunc(f.overtaken, func() { time.AfterFunc(time.Until(deadline)-minLead, cancel) })
+	}
 }
 
 // canceled reports whether a request's context was canceled because f was overtaken.

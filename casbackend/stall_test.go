@@ -69,12 +69,24 @@ func TestSlowStoreGetsNoRepeats(t *testing.T) {
 func TestSlowWriteSucceeds(t *testing.T) {
 	faketime.Test(t, func(t *testing.T) {
 		l, _ := probedLimiter(t, func(int32) time.Duration { return time.Millisecond })
-		renewal := context.WithValue(t.Context(), renewalKey{}, true)
+		renewal, cancel := context.WithTimeout(context.WithValue(t.Context(), renewalKey{}, true), attemptTimeout)
+		defer cancel()
 		if tries, err := sendSlowly(renewal, l, 8*time.Second); err != nil || tries != 1 {
 			t.Errorf("a renewal gave %v after %d tries, want success after 1", err, tries)
 		}
 		if tries, err := sendSlowly(t.Context(), l, 8*time.Second); err != nil || tries != 2 {
 			t.Errorf("another write gave %v after %d tries, want success after 2", err, tries)
+		}
+	})
+}
+
+func TestSilentRenewalIsReplacedBeforeItsTimeout(t *testing.T) {
+	faketime.Test(t, func(t *testing.T) {
+		l, _ := probedLimiter(t, func(int32) time.Duration { return time.Millisecond })
+		renewal, cancel := context.WithTimeout(context.WithValue(t.Context(), renewalKey{}, true), 5*time.Second)
+		defer cancel()
+		if tries, err := sendSlowly(renewal, l, time.Hour, time.Millisecond); err != nil || tries != 2 {
+			t.Errorf("got %v after %d tries, want success after 2", err, tries)
 		}
 	})
 }
@@ -88,11 +100,16 @@ func TestAbandonedSilentRenewalsFreeTheirSlots(t *testing.T) {
 		defer cancel()
 		start := time.Now()
 		for range updateSlots {
-			go func() { _, _ = sendSlowly(hurried, l, time.Hour) }()
+			go func() {
+				_, _ = Send(hurried, l, true, func(ctx context.Context) (struct{}, error) {
+					<-ctx.Done()
+					return struct{}{}, ctx.Err()
+				})
+			}()
 		}
 		time.Sleep(time.Second)
-		if _, err := sendSlowly(renewal, l, 0); err != nil || time.Since(start) != timeout {
-			t.Errorf("the next renewal gave %v after %v, want success after %v", err, time.Since(start), timeout)
+		if _, err := sendSlowly(renewal, l, 0); err != nil || time.Since(start) > timeout {
+			t.Errorf("the next renewal gave %v after %v, want success within %v", err, time.Since(start), timeout)
 		}
 	})
 }

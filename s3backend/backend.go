@@ -60,10 +60,10 @@ type Backend struct {
 // unless the server rejects them. It sends at most 25 requests at a time, and does not close the
 // client's connections.
 func New(ctx context.Context, client *s3.Client, bucket string, opts Options) (*Backend, error) {
-	return newBackend(ctx, client, bucket, opts, func() {})
+	return newBackend(ctx, client, bucket, opts, borrowed)
 }
 
-func newBackend(ctx context.Context, client *s3.Client, bucket string, opts Options, closeIdle func()) (*Backend, error) {
+func newBackend(ctx context.Context, client *s3.Client, bucket string, opts Options, conns connections) (*Backend, error) {
 	s := &store{
 		client:     client,
 		bucket:     bucket,
@@ -71,8 +71,8 @@ func newBackend(ctx context.Context, client *s3.Client, bucket string, opts Opti
 		skew:       cmp.Or(opts.ClockSkew, time.Second),
 		cleanup:    opts.Cleanup,
 		encryption: opts.Encryption,
-		limiter:    casbackend.NewLimiter(gracePeriod, closeIdle),
-		closeIdle:  closeIdle,
+		limiter:    casbackend.NewLimiter(gracePeriod, conns.closeIdle),
+		conns:      conns,
 		probing:    make(chan struct{}, 1),
 	}
 	if opts.KMSKeyID != "" {

@@ -158,37 +158,69 @@ func TestLeavesFailingServer(t *testing.T) {
 	useEveryCall(t, b)
 }
 
-// forgettable is a connection that goes silent when its era has ended.
-type forgettable struct {
-	net.Conn
-	born int32
-	era  *atomic.Int32
+// nat dials connections, and can forget those that are open.
+type nat struct {
+	resets bool // a forgotten connection is reset on its next use, instead of going silent
+	era    atomic.Int32
 }
 
-func (c forgettable) Write(p []byte) (int, error) {
-	if c.born != c.era.Load() {
-		return len(p), nil
+type natConn struct {
+	net.Conn
+	nat  *nat
+	born int32
+}
+
+func (n *nat) dial(ctx context.Context, network, addr string) (net.Conn, error) {
+	conn, err := new(net.Dialer).DialContext(ctx, network, addr)
+	return natConn{conn, n, n.era.Load()}, err
+}
+
+func (c natConn) Write(p []byte) (int, error) {
+	switch {
+	case c.born == c.nat.era.Load():
+		return c.Conn.Write(p)
+	case c.nat.resets:
+		return len(p), c.Close()
 	}
-	return c.Conn.Write(p)
+	return len(p), nil
+}
+
+// forgetPool makes the Backend open several connections, and forgets them.
+func (n *nat) forgetPool(t *testing.T, b *s3backend.Backend) {
+	var callers sync.WaitGroup
+	for range 8 {
+		callers.Go(func() { _, _ = b.Inspect(t.Context(), "k") })
+	}
+	callers.Wait()
+	n.era.Add(1)
 }
 
 func TestLeavesSilentConnections(t *testing.T) {
 	t.Parallel()
-	m := startMock(t)
-	var era atomic.Int32
-	l, err := locker.OpenLocker(t.Context(), m.url, locker.Config{Dial: func(ctx context.Context, network, addr string) (net.Conn, error) {
-		conn, err := new(net.Dialer).DialContext(ctx, network, addr)
-		return forgettable{conn, era.Load(), &era}, err
-	}})
+	var network nat
+	l, err := locker.OpenLocker(t.Context(), startMock(t).url, locker.Config{Dial: network.dial})
 	want(t, err, nil)
 	defer l.Close()
-	var callers sync.WaitGroup
-	for i := range 8 {
-		callers.Go(func() { _, _ = l.Acquire(t.Context(), request(fmt.Sprint("warm ", i))) })
-	}
-	callers.Wait()
-	era.Add(1)
-	acquire(t, l.(*s3backend.Backend), "k")
+	b := l.(*s3backend.Backend)
+	network.forgetPool(t, b)
+	acquire(t, b, "k")
+}
+
+func TestStaleConnectionsOfOwnClient(t *testing.T) {
+	t.Parallel()
+	network := nat{resets: true}
+	transport := &http.Transport{DialContext: network.dial, MaxIdleConnsPerHost: 10}
+	defer transport.CloseIdleConnections()
+	client := ownClient(startMock(t), func(o *s3.Options) { o.HTTPClient = &http.Client{Transport: transport} })
+	network.forgetPool(t, openWith(t, client))
+	b := openWith(t, client)
+	network.forgetPool(t, b)
+	lease := acquire(t, b, "k")
+	network.forgetPool(t, b)
+	lease, err := b.Extend(t.Context(), lease)
+	want(t, err, nil)
+	network.forgetPool(t, b)
+	want(t, b.Release(t.Context(), lease), nil)
 }
 
 func TestExpiredCredentialsAreFetchedAgain(t *testing.T) {

@@ -36,7 +36,7 @@ func sendRead[T any](ctx context.Context, s *store, request func(context.Context
 
 // reconnect is the limiter's probe.
 func (s *store) reconnect(ctx context.Context) error {
-	s.closeIdle()
+	s.conns.closeIdle()
 	_, err := s.fetch(ctx, s.dir+probeName)
 	if err = s.explain(err); errors.Is(err, locker.ErrUnavailable) {
 		return err
@@ -53,7 +53,7 @@ func (s *store) prepareRepeat(err error) {
 		}
 	case httpStatus(err) >= http.StatusInternalServerError, httpStatus(err) == http.StatusTooManyRequests:
 		if s.remedies.draw() {
-			s.closeIdle() // the endpoint's name may also lead to a healthy server
+			s.conns.closeIdle() // the endpoint's name may also lead to a healthy server
 		}
 	}
 }

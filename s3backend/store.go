@@ -32,7 +32,7 @@ type store struct {
 	encryption  types.ServerSideEncryption
 	kmsKeyID    *string
 	limiter     *casbackend.Limiter
-	closeIdle   func() // does nothing unless the Backend owns the client
+	conns       connections
 	remedies    remedyBudget
 
 	dialect atomic.Pointer[dialect] // nil until the server has passed the probe
@@ -93,7 +93,7 @@ func (s *store) Prune(ctx context.Context, key string, version casbackend.Versio
 
 func (s *store) Close() error {
 	s.limiter.Close()
-	s.closeIdle()
+	s.conns.closeAll()
 	return nil
 }
 

@@ -51,15 +51,16 @@ func open(ctx context.Context, cfg locker.Config) (locker.Locker, error) {
 		builder = withCA
 	}
 	// The SDK's own HTTP client cannot close its connections.
+	transport := builder.GetTransport()
 	conns := &http.Client{
-		Transport:     builder.GetTransport(),
+		Transport:     transport,
 		CheckRedirect: func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse },
 	}
 	client := s3.NewFromConfig(shared, s.apply, func(o *s3.Options) { o.HTTPClient = conns })
 	if client.Options().Region == "" {
 		return nil, errors.New("no region is configured: add ?region= to the URL, or set AWS_REGION")
 	}
-	b, err := newBackend(ctx, client, s.bucket, s.Options, conns.CloseIdleConnections)
+	b, err := newBackend(ctx, client, s.bucket, s.Options, own(transport))
 	if err != nil {
 		return nil, err
 	}

@@ -67,13 +67,14 @@ func TestOnServer(t *testing.T) {
 	t.Run("conformance", func(t *testing.T) {
 		operator := open(t, documented, locker.Config{})
 		conformance.Run(t, conformance.Harness{
-			TTL:        2 * time.Second,
-			AtOnce:     10,
-			StrictLoad: true,
-			Records:    true,
-			Open:       pgtest.Opener(documented),
-			Process:    pgtest.Process(documented),
-			Server:     conformance.Server{Pause: c.Pause, Resume: c.Resume, Crash: c.Crash, Restart: c.Restart},
+			TTL:           2 * time.Second,
+			AtOnce:        10,
+			StrictLoad:    true,
+			StrictRoutine: true,
+			Records:       true,
+			Open:          pgtest.Opener(documented),
+			Process:       pgtest.Process(documented),
+			Server:        conformance.Server{Pause: c.Pause, Resume: c.Resume, Crash: c.Crash, Restart: c.Restart},
 			Expire: func(ctx context.Context, lease locker.Lease) error {
 				err := operator.Break(ctx, locker.Holding{Key: lease.Key, Token: lease.Token})
 				if errors.Is(err, locker.ErrLost) && time.Since(lease.Start) > lease.TTL {

@@ -55,11 +55,12 @@ func TestConformance(t *testing.T) {
 	url := server.URL + "&poll=200ms"
 	operator := open(t, url)
 	conformance.Run(t, conformance.Harness{
-		TTL:        2 * time.Second,
-		AtOnce:     12,
-		StrictLoad: true,
-		Records:    true,
-		Open:       opener(url),
+		TTL:           2 * time.Second,
+		AtOnce:        12,
+		StrictLoad:    true,
+		StrictRoutine: true,
+		Records:       true,
+		Open:          opener(url),
 		Process: func(ctx context.Context) *exec.Cmd {
 			cmd := exec.CommandContext(ctx, os.Args[0])
 			cmd.Env = append(os.Environ(), serveURL+"="+url)

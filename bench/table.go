@@ -4,9 +4,16 @@ import (
 	"context"
 	"crypto/rand"
 	"database/sql"
+	"errors"
 	"strings"
+	"sync"
 	"time"
 
+	"github.com/jackc/pgx/v5"
+	"github.com/jackc/pgx/v5/stdlib"
+
+	"github.com/locker/locker"
+	"github.com/locker/locker/sqlbackend"
 	_ "github.com/locker/locker/sqlbackend/postgres"
 )
 
@@ -21,6 +28,8 @@ var tableSystem = system{
 			return openLocker(ctx, strings.Replace(rawURL, "://", "+table://", 1), ttl)
 		}},
 		{name: "upsert", open: openUpsert, mute: true},
+		{name: "statements", open: openStatements("exec"), mute: true},
+		{name: "statements-prepared", open: openStatements("cache_statement"), mute: true},
 	},
 	scenarios: []scenario{uncontended, handoff, roundTrips, goroutines, processes, waiting(1), uniqueKeys},
 }
@@ -65,3 +74,98 @@ func (c upsert) lock(ctx context.Context, key string) (held, error) {
 }
 
 func (c upsert) close() error { return c.db.Close() }
+
+// statements is the floor for table locks: sqlbackend's grant and release, sent without the library.
+type statements struct {
+	db             *sql.DB
+	ttl            time.Duration
+	grant, release string
+}
+
+// openStatements takes one of pgx's query modes. A URL uses "exec", which plans every statement anew.
+func openStatements(mode string) func(context.Context, string, time.Duration) (client, error) {
+	return func(ctx context.Context, rawURL string, ttl time.Duration) (client, error) {
+		config, err := pgx.ParseConfig(rawURL + "&default_query_exec_mode=" + mode)
+		if err != nil {
+			return nil, err
+		}
+		c := statements{ttl: ttl}
+		if c.grant, c.release, err = recordStatements(ctx, *config); err != nil {
+			return nil, err
+		}
+		c.db = stdlib.OpenDB(*config)
+		c.db.SetMaxOpenConns(8)
+		c.db.SetMaxIdleConns(8)
+		return c, nil
+	}
+}
+
+// lastStatement is a pgx.QueryTracer.
+type lastStatement struct {
+	mu   sync.Mutex
+	text string
+}
+
+func (l *lastStatement) TraceQueryStart(ctx context.Context, _ *pgx.Conn, data pgx.TraceQueryStartData) context.Context {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.text = data.SQL
+	return ctx
+}
+
+func (*lastStatement) TraceQueryEnd(context.Context, *pgx.Conn, pgx.TraceQueryEndData) {}
+
+func (l *lastStatement) get() string {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return l.text
+}
+
+// recordStatements takes one lock to learn what the backend sends.
+func recordStatements(ctx context.Context, config pgx.ConnConfig) (grant, release string, err error) {
+	last := new(lastStatement)
+	config.Tracer = last
+	b, err := sqlbackend.New(ctx, stdlib.OpenDB(config), sqlbackend.Postgres, sqlbackend.Options{OwnsDB: true})
+	if err != nil {
+		return "", "", err
+	}
+	defer b.Close()
+	lease, err := b.Acquire(ctx, locker.Request{Key: rand.Text(), ID: rand.Text(), TTL: time.Minute})
+	if err != nil {
+		return "", "", err
+	}
+	grant = last.get()
+	err = b.Release(ctx, lease)
+	return grant, last.get(), err
+}
+
+func (c statements) lock(ctx context.Context, key string) (held, error) {
+	version, id, none := rand.Text(), rand.Text(), []byte{}
+	for {
+		now := time.Now().UnixMicro()
+		var granted sql.NullString
+		var skip any
+		err := c.db.QueryRowContext(ctx, c.grant, []byte(key), version, id, none, int64(c.ttl), now).
+			Scan(&skip, &skip, &skip, &skip, &skip, &skip, &skip, &skip, &granted)
+		if err != nil {
+			return held{}, err
+		}
+		if granted.Valid {
+			return held{unlock: func() error { return c.unlock(context.WithoutCancel(ctx), key, version, id, now) }}, nil
+		}
+		settle(ctx, 250*time.Millisecond)
+	}
+}
+
+func (c statements) unlock(ctx context.Context, key, version, id string, token int64) error {
+	result, err := c.db.ExecContext(ctx, c.release, rand.Text(), id, []byte{}, token, 0, []byte(key), version)
+	if err != nil {
+		return err
+	}
+	if rows, err := result.RowsAffected(); err != nil || rows == 1 {
+		return err
+	}
+	return errors.New("the release changed no row")
+}
+
+func (c statements) close() error { return c.db.Close() }

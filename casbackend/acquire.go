@@ -49,7 +49,7 @@ func (b *Backend) Acquire(ctx context.Context, req locker.Request) (lease locker
 type afterWrite struct{ error }
 
 func (e afterWrite) Is(target error) bool {
-	return target != locker.ErrRefused && errors.Is(e.error, target) //nolint:errorlint // a sentinel
+	return target != locker.ErrRefused && errors.Is(e.error, target)
 }
 
 func (e afterWrite) As(target any) bool { return errors.As(e.error, target) }

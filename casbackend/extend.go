@@ -100,7 +100,7 @@ func (b *Backend) renew(ctx context.Context, leases []locker.Lease) ([]Version, 
 	entries := make([]Entry, len(leases))
 	for i, lease := range leases {
 		last, ok := lease.State.(lastWrite)
-		if !ok || backend.CheckKey(lease.Key) != nil {
+		if !ok || !isLockKey(lease.Key) {
 			return nil, nil
 		}
 		entries[i] = Entry{Key: lease.Key, Record: recordOf(lease), Version: last.version}

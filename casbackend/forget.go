@@ -7,7 +7,6 @@ import (
 	"time"
 
 	"github.com/locker/locker"
-	"github.com/locker/locker/internal/backend"
 )
 
 // Forget deletes the record of a key that will not be used again, instead of leaving it to the
@@ -22,7 +21,7 @@ func (b *Backend) Forget(ctx context.Context, key string) error {
 		if !ok {
 			return fmt.Errorf("the store cannot delete one record: %w", errors.ErrUnsupported)
 		}
-		if backend.CheckKey(key) != nil || isReserved(key) {
+		if !isLockKey(key) {
 			return nil // no lock has such a key
 		}
 		if err := b.pruneWhenSafe(ctx, pruner, key); err != nil {

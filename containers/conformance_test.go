@@ -85,11 +85,12 @@ func TestMySQL(t *testing.T) {
 func testTable(t *testing.T, server *servertest.Server, url string) {
 	t.Helper()
 	conformance.Run(servertest.Short(t, restart), conformance.Harness{
-		AtOnce:     10,
-		StrictLoad: true,
-		Records:    true,
-		Open:       pgtest.Opener(url),
-		Small:      pgtest.Opener(url + "&max_conns=2"),
+		AtOnce:        10,
+		StrictLoad:    true,
+		StrictRoutine: true,
+		Records:       true,
+		Open:          pgtest.Opener(url),
+		Small:         pgtest.Opener(url + "&max_conns=2"),
 		Server: conformance.Server{
 			Pause: server.Pause, Resume: server.Resume, Crash: server.Crash, Restart: server.Restart, Wipe: server.Wipe,
 		},

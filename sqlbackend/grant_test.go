@@ -41,7 +41,7 @@ func (c *strandingConn) Write(p []byte) (int, error) {
 		statement := bytes.Clone(p)
 		c.stranded <- func() {
 			defer c.Conn.Close()
-			_ = c.Conn.SetDeadline(time.Now().Add(time.Minute))
+			_ = c.SetDeadline(time.Now().Add(time.Minute))
 			_, _ = c.Conn.Write(statement)
 			_ = c.Conn.(*net.TCPConn).CloseWrite()
 			_, _ = io.Copy(io.Discard, c.Conn)

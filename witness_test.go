@@ -28,8 +28,8 @@ func TestEveryRefusalHasAWitness(t *testing.T) {
 			for seed := range *witnessSeeds {
 				// The wrapper inherits a Break that addresses other keys.
 				report := search(t, start, seed, name != "prefixed")
-				if len(report.False) > 0 {
-					t.Fatalf("seed %d:\n%s", seed, strings.Join(report.False, "\n"))
+				if len(report.False)+len(report.Failures) > 0 {
+					t.Fatalf("seed %d: failures: %v\n%s", seed, report.Failures, strings.Join(report.False, "\n"))
 				}
 				refusals += report.Refusals
 			}
@@ -65,17 +65,14 @@ func search(t *testing.T, start server, seed uint64, breaks bool) (report witnes
 	t.Helper()
 	bubble(t, func(t *testing.T) {
 		cfg := witness.Config{
-			Seed: seed, Permits: []int{2, 16, 40}[seed%3], Break: breaks,
+			Seed: seed, TTL: ttl, Permits: []int{2, 16, 40}[seed%3], Break: breaks,
 			Pace: 2 * time.Second, Duration: time.Minute, Window: 125 * time.Millisecond,
 		}
 		connect := start(t)
 		for range 3 {
 			cfg.Clients = append(cfg.Clients, newClient(t, connect()))
 		}
-		var err error
-		if report, err = witness.Run(t.Context(), cfg); err != nil {
-			t.Fatalf("seed %d: %v", seed, err)
-		}
+		report = witness.Run(t.Context(), cfg)
 	})
 	return report
 }

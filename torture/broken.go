@@ -27,6 +27,7 @@ var broken = map[string]func(locker.Locker) locker.Locker{
 	"choosy": func(l locker.Locker) locker.Locker { return &choosy{Locker: l} },
 	"tired":  func(l locker.Locker) locker.Locker { return &tired{Locker: l} },
 	"leaky":  func(l locker.Locker) locker.Locker { return leaky{l} },
+	"shy":    func(l locker.Locker) locker.Locker { return shy{l} },
 	"weak":   func(l locker.Locker) locker.Locker { return weak{l} },
 }
 
@@ -182,4 +183,14 @@ type weak struct{ locker.Locker }
 func (w weak) Acquire(ctx context.Context, req locker.Request) (locker.Lease, error) {
 	req.Shared = w.Capabilities().Shared
 	return w.Locker.Acquire(ctx, req)
+}
+
+// shy refuses every try-lock without asking the server.
+type shy struct{ locker.Locker }
+
+func (s shy) Acquire(ctx context.Context, req locker.Request) (locker.Lease, error) {
+	if req.NoWait {
+		return locker.Lease{}, locker.ErrHeld
+	}
+	return s.Locker.Acquire(ctx, req)
 }

@@ -70,7 +70,7 @@ type eviction struct {
 
 // violation is a broken guarantee.
 type violation struct {
-	Kind     string // "overlap", "late", "token", "guard", "register", "progress", "renewal", "leak", "crash"
+	Kind     string // "overlap", "late", "token", "guard", "register", "progress", "renewal", "leak", "crash", "refusal"
 	Text     string
 	Key      string // "" if no key is involved
 	From, To time.Duration

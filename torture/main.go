@@ -10,6 +10,7 @@
 //   - Tokens increase, and no update to a fenced resource is lost.
 //   - Soon after the faults end, every worker and every key makes progress.
 //   - No process, connection, goroutine or lock is leaked.
+//   - Afterwards, without faults, a holder or a waiter explains every ErrHeld.
 //
 // Usage:
 //

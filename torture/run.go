@@ -12,6 +12,8 @@ import (
 	"sync"
 	"syscall"
 	"time"
+
+	"github.com/locker/locker/internal/witness"
 )
 
 // settings holds the values of the flags.
@@ -39,6 +41,8 @@ type run struct {
 	faults  map[string]int
 	heals   int
 	end     context.CancelCauseFunc // ends the run with the first violation
+
+	witnessed witness.Report // see refusals
 
 	mu        sync.Mutex
 	history   *history
@@ -105,7 +109,8 @@ func torture(ctx context.Context, s settings, t *target) (*run, error) {
 	return r, errors.Join(err, r.history.close())
 }
 
-// live starts the workers, alternates between faults and recovery, and then checks for leaks.
+// live starts the workers, alternates between faults and recovery, and then checks for leaks and
+// false refusals.
 func (r *run) live(ctx context.Context) error {
 	for worker := 1; worker <= r.Processes; worker++ {
 		if err := r.start(worker, 1); err != nil {
@@ -137,7 +142,10 @@ func (r *run) live(ctx context.Context) error {
 	if err := r.sayGoodbye(ctx); err != nil {
 		return err
 	}
-	return r.leftovers(ctx)
+	if err := r.leftovers(ctx); err != nil {
+		return err
+	}
+	return r.refusals(ctx)
 }
 
 // awaitProgress waits until every key and every worker has had a grant since the faults ended.

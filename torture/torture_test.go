@@ -46,12 +46,13 @@ func TestBroken(t *testing.T) {
 		"choosy":  {"progress"},
 		"tired":   {"renewal"},
 		"weak":    {"overlap", "token", "guard"},
+		"shy":     {"refusal"},
 	}
 	for name := range broken {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			s := settings{Time: time.Minute, TTL: 300 * time.Millisecond, Seed: 1, Processes: 4, Keys: 2, Broken: name, Out: t.TempDir()}
-			if slices.Contains([]string{"leaky", "choosy", "tired"}, name) { // these are detected at the end of the run
+			if slices.Contains([]string{"leaky", "choosy", "tired", "shy"}, name) { // these are detected at the end of the run
 				s.Time = 10 * time.Second
 			}
 			r, err := one(t.Context(), s, starter{"file", startFile})
@@ -110,7 +111,7 @@ func TestCommand(t *testing.T) {
 		{[]string{"-speed", "9"}, exitUsage, "flag provided but not defined: -speed"},
 		{[]string{"redis"}, exitUsage, `unexpected argument "redis"`},
 		{[]string{"-backend", "oracle"}, exitUsage, `unknown backend "oracle" (supported: redis,redlock,etcd,postgres,postgres-table,mariadb,file`},
-		{[]string{"-backend", "file", "-broken", "all"}, exitUsage, "supported: choosy, double, kept, leaky, overdue, tired, token, weak"},
+		{[]string{"-backend", "file", "-broken", "all"}, exitUsage, "supported: choosy, double, kept, leaky, overdue, shy, tired, token, weak"},
 		{[]string{"-url", "mem://x"}, exitUsage, "within one process"},
 		{[]string{"-url", "file:", "-backend", "file"}, exitUsage, "not both"},
 		{[]string{"-ttl", "1ms"}, exitUsage, "between 100ms and 1m"},

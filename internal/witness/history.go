@@ -17,7 +17,7 @@ type call struct {
 	how     string // for the report
 
 	start, end time.Duration
-	refusal    error // nil unless the call ended in ErrHeld
+	refusal    error // nil unless the call ended in ErrHeld, or its wait ran out
 }
 
 // hold is the time for which a lock may have kept others out.
@@ -34,9 +34,10 @@ type hold struct {
 
 // history records the calls and holds of a run.
 type history struct {
-	mu    sync.Mutex
-	calls []call
-	holds []hold
+	mu       sync.Mutex
+	calls    []call
+	holds    []hold
+	failures []error
 }
 
 func (h *history) addCall(c call) {
@@ -51,16 +52,24 @@ func (h *history) addHold(held hold) {
 	h.holds = append(h.holds, held)
 }
 
+func (h *history) addFailure(err error) {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	h.failures = append(h.failures, err)
+}
+
 // Report is the result of a run.
 type Report struct {
 	Calls, Refusals int
 	// False describes each refusal that has no witness.
 	False []string
+	// Failures holds all other errors. On a real clock, a busy machine can cause them.
+	Failures []error
 }
 
 // judge looks for a witness in the last window of each refused call.
 func (h *history) judge(window time.Duration) Report {
-	report := Report{Calls: len(h.calls)}
+	report := Report{Calls: len(h.calls), Failures: h.failures}
 	for i, c := range h.calls {
 		if c.refusal == nil {
 			continue

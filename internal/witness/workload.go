@@ -14,7 +14,8 @@ import (
 // Config describes a run.
 type Config struct {
 	Seed    uint64
-	Clients []*locker.Client // each with its own Locker, and a TTL that outlasts Pace
+	Clients []*locker.Client // each with its own Locker
+	TTL     time.Duration    // of those Clients
 	Prefix  string           // of all keys
 	Permits int              // of the semaphore, at least 2
 	// Pace is the longest wait, hold or pause. No call starts after Duration.
@@ -28,23 +29,18 @@ type Config struct {
 // callersPerClient is low, because a false refusal shows only when few others want the key.
 const callersPerClient = 2
 
-// Run plays the workload and judges its refusals. The error reports calls that failed for any other
-// reason than ErrHeld.
-func Run(ctx context.Context, cfg Config) (Report, error) {
+// Run plays the workload and judges its refusals.
+func Run(ctx context.Context, cfg Config) Report {
 	r := &run{Config: cfg, began: time.Now()}
-	release, err := r.fillSemaphore(ctx)
-	if err != nil {
-		return Report{}, err
-	}
-	errs := make([]error, len(cfg.Clients)*callersPerClient)
+	release := r.fillSemaphore(ctx)
 	var callers sync.WaitGroup
-	for i := range errs {
+	for i := range len(cfg.Clients) * callersPerClient {
 		c := &caller{run: r, client: i / callersPerClient, dice: rand.New(rand.NewPCG(cfg.Seed, uint64(i)))}
-		callers.Go(func() { errs[i] = c.play(ctx) })
+		callers.Go(func() { c.play(ctx) })
 	}
 	callers.Wait()
-	errs = append(errs, release())
-	return r.judge(cfg.Window), errors.Join(errs...)
+	release()
+	return r.judge(cfg.Window)
 }
 
 type run struct {
@@ -57,25 +53,43 @@ func (r *run) now() time.Duration { return time.Since(r.began) }
 
 func (r *run) semaphore() string { return r.Prefix + "permits" }
 
+// settled returns the time until which a call that has just returned err may keep others out. It
+// records a failure, after which a grant may be left to expire.
+func (r *run) settled(err error) time.Duration {
+	if err == nil {
+		return r.now()
+	}
+	r.addFailure(err)
+	return r.now() + 2*r.TTL
+}
+
 // fillSemaphore takes all permits but one for the whole run, so that a waiter has to find that one.
-func (r *run) fillSemaphore(ctx context.Context) (release func() error, err error) {
+func (r *run) fillSemaphore(ctx context.Context) (release func()) {
 	var locks []*locker.Lock
-	release = func() (err error) {
+	for range r.Permits - 1 {
+		made := call{keys: []string{r.semaphore()}, permits: r.Permits, how: "no wait", start: r.now()}
+		l, err := r.Clients[0].Acquire(ctx, r.semaphore(), locker.WithPermits(r.Permits), locker.WithNoWait())
+		r.finish(made, err)
+		if err == nil {
+			locks = append(locks, l)
+		}
+	}
+	return func() {
 		for _, l := range locks {
-			err = errors.Join(err, l.Release(ctx))
-			end := r.now()
+			end := r.settled(l.Release(ctx))
 			r.addHold(hold{key: l.Key(), end: end, endInClient: end})
 		}
-		return err
 	}
-	for range r.Permits - 1 {
-		l, err := r.Clients[0].Acquire(ctx, r.semaphore(), locker.WithPermits(r.Permits), locker.WithNoWait())
-		if err != nil {
-			return nil, errors.Join(fmt.Errorf("take a free permit: %w", err), release())
-		}
-		locks = append(locks, l)
+}
+
+// finish records a call whose wait has just ended with err.
+func (r *run) finish(made call, err error) {
+	timedOutInQueue := errors.Is(err, context.DeadlineExceeded) && !errors.Is(err, locker.ErrUnavailable)
+	if errors.Is(err, locker.ErrHeld) || timedOutInQueue {
+		made.refusal, err = err, nil
 	}
-	return release, nil
+	made.end = r.settled(err)
+	r.addCall(made)
 }
 
 // caller is a goroutine that makes one call after another.
@@ -85,22 +99,21 @@ type caller struct {
 	dice   *rand.Rand
 }
 
-func (c *caller) play(ctx context.Context) error {
-	for end := c.now() + c.Duration; c.now() < end; {
+func (c *caller) play(ctx context.Context) {
+	for end := c.now() + c.Duration; c.now() < end && ctx.Err() == nil; {
 		sleep(ctx, c.upTo(c.Pace))
-		if err := c.callOnce(ctx); err != nil {
-			return err
-		}
+		c.callOnce(ctx)
 	}
-	return nil
 }
 
-func (c *caller) upTo(d time.Duration) time.Duration { return time.Duration(1 + c.dice.Int64N(int64(d))) }
+func (c *caller) upTo(d time.Duration) time.Duration {
+	return time.Duration(1 + c.dice.Int64N(int64(d)))
+}
 
 func (c *caller) oneIn(n int) bool { return c.dice.IntN(n) == 0 }
 
 // callOnce makes a random call, and records it.
-func (c *caller) callOnce(ctx context.Context) error {
+func (c *caller) callOnce(ctx context.Context) {
 	plain := []string{c.Prefix + "a", c.Prefix + "b", c.Prefix + "c"}
 	made := call{client: c.client, keys: []string{plain[c.dice.IntN(len(plain))]}, permits: 1, how: "no wait"}
 	opts := []locker.Option{locker.WithNoWait()}
@@ -118,75 +131,65 @@ func (c *caller) callOnce(ctx context.Context) error {
 		made.shared = true
 		opts = append(opts, locker.WithShared())
 	}
-
-	var err error
 	made.start = c.now()
 	if len(made.keys) > 1 {
-		made.end, err = c.lockAll(ctx, made, opts[0])
+		c.lockAll(ctx, made, opts[0])
 	} else {
-		made.end, err = c.lock(ctx, made, opts)
+		c.lock(ctx, made, opts)
 	}
-	if errors.Is(err, locker.ErrHeld) {
-		made.refusal, err = err, nil
-	}
-	c.addCall(made)
-	if errors.Is(err, context.DeadlineExceeded) && !errors.Is(err, locker.ErrUnavailable) {
-		return nil // it timed out behind another caller of its Client
-	}
-	return err
 }
 
-// lockAll holds several keys for a while. It returns the time at which the wait ended.
-func (c *caller) lockAll(ctx context.Context, made call, limit locker.Option) (decided time.Duration, err error) {
+// lockAll holds several keys for a while.
+func (c *caller) lockAll(ctx context.Context, made call, limit locker.Option) {
 	ran := false
-	err = c.Clients[c.client].DoAll(ctx, made.keys, func(ctx context.Context, _ map[string]*locker.Lock) error {
-		ran, decided = true, c.now()
+	var granted time.Duration
+	err := c.Clients[c.client].DoAll(ctx, made.keys, func(ctx context.Context, _ map[string]*locker.Lock) error {
+		ran, granted = true, c.now()
+		c.finish(made, nil)
 		sleep(ctx, c.upTo(c.Pace/4))
 		return nil
 	}, limit)
-	end := c.now()
 	if !ran {
-		return end, err
+		c.finish(made, err)
+		return
 	}
+	end := c.settled(err)
 	for _, key := range made.keys {
-		c.addHold(hold{client: c.client, key: key, start: decided, end: end, endInClient: end})
+		c.addHold(hold{client: c.client, key: key, start: granted, end: end, endInClient: end})
 	}
-	return decided, err
 }
 
-// lock holds one key for a while. It returns the time at which the wait ended.
-func (c *caller) lock(ctx context.Context, made call, opts []locker.Option) (decided time.Duration, err error) {
-	renewed := !c.oneIn(3)
+// lock holds one key for a while, and then releases it or has it broken.
+func (c *caller) lock(ctx context.Context, made call, opts []locker.Option) {
+	length := c.upTo(c.Pace)
+	renewed := !c.oneIn(3) || length > c.TTL/2
 	if !renewed {
 		opts = append(opts, locker.WithoutHeartbeat())
 	}
 	l, err := c.Clients[c.client].Acquire(ctx, made.keys[0], opts...)
-	decided = c.now()
+	held := hold{client: c.client, shared: made.shared, start: c.now()}
+	c.finish(made, err)
 	if err != nil {
-		return decided, err
+		return
 	}
-	held := hold{client: c.client, key: l.Key(), shared: made.shared, start: decided}
-	defer func() { c.addHold(held) }()
-	sleep(ctx, c.upTo(c.Pace))
+	held.key = l.Key()
+	sleep(ctx, length)
 	if !c.Break || !c.oneIn(4) {
-		err = l.Release(ctx)
-		held.end = c.now()
+		held.end = c.settled(l.Release(ctx))
 		held.endInClient = held.end
-		return decided, err
+		c.addHold(held)
+		return
 	}
 
 	breaker := c.dice.IntN(len(c.Clients))
-	err = c.Clients[breaker].Break(ctx, l.Key(), l.Token())
-	held.end = c.now()
+	held.end = c.settled(c.Clients[breaker].Break(ctx, l.Key(), l.Token()))
 	held.endInClient = held.end
 	sleep(l.Context(), c.upTo(c.Pace)) // the work goes on until it is canceled
 	if renewed && breaker != c.client {
-		held.endInClient = c.now()
+		held.endInClient = max(held.end, c.now())
 	}
-	if released := l.Release(ctx); !errors.Is(released, locker.ErrLost) {
-		err = errors.Join(err, released)
-	}
-	return decided, err
+	_ = l.Release(ctx) // reports the loss
+	c.addHold(held)
 }
 
 func sleep(ctx context.Context, d time.Duration) {

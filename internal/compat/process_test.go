@@ -1,7 +1,6 @@
 package compat
 
 import (
-	"encoding/json"
 	"errors"
 	"fmt"
 	"net/rpc"
@@ -60,10 +59,7 @@ func (r *release) buildPeer(t *testing.T) version {
 		}
 		return err
 	}))
-	overlay := filepath.Join(t.TempDir(), "overlay.json")
-	text, err := json.Marshal(struct{ Replace map[string]string }{replace})
-	must(t, errors.Join(err, os.WriteFile(overlay, text, 0o600)))
-	program := build(t, dir, "./internal/compat/peer/cmd", "-tags", r.tags, "-overlay", overlay)
+	program := build(t, dir, "./internal/compat/peer/cmd", "-tags", r.tags, "-overlay", writeOverlay(t, replace))
 	return version{r.String(), program, r.format}
 }
 

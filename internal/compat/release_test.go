@@ -27,7 +27,8 @@ type release struct {
 var (
 	release1 = &release{commit: "2eec176188aaae0409340ab54ec6054b3d5d7eb7", format: 1, tags: "etcd,format1,noshared"}
 	release2 = &release{commit: "ccbf24b84ae84ecae7135206dc63c6c8edb16780", format: 2, tags: "noshared"}
-	releases = []*release{release1, release2}
+	release3 = &release{commit: "6cd1220f0a28308bdf2562c610075c8566159ee6", format: 3}
+	releases = []*release{release1, release2, release3}
 )
 
 func (r *release) String() string { return r.commit[:7] }

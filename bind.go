@@ -2,6 +2,8 @@ package locker
 
 import (
 	"context"
+
+	"github.com/locker/locker/internal/locklog"
 )
 
 // Context returns a context that is canceled with [Lock.Done]; [context.Cause] then returns the
@@ -44,8 +46,11 @@ func (c *lockContext) Err() error {
 type lockContextKey struct{}
 
 func (c *lockContext) Value(key any) any {
-	if key == (lockContextKey{}) {
+	switch key {
+	case lockContextKey{}:
 		return c
+	case locklog.Key{}:
+		return c.lock.settings.logger
 	}
 	return c.Context.Value(key)
 }

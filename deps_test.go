@@ -19,7 +19,7 @@ const self = "github.com/locker/locker"
 // library and the same tree: packages of this module by path, and other modules by name. An entry
 // that ends in a slash allows a whole tree. The nearest enclosing rule applies.
 var importRules = map[string][]string{
-	".": {"internal/clock", "internal/lockurl", "internal/polling", "internal/renewal", "github.com/google/uuid"},
+	".": {"internal/clock", "internal/locklog", "internal/lockurl", "internal/polling", "internal/renewal", "github.com/google/uuid"},
 
 	"internal/renewal": {},
 
@@ -27,7 +27,9 @@ var importRules = map[string][]string{
 
 	"internal/polling": {},
 
-	"job": {"."},
+	"internal/locklog": {},
+
+	"job": {".", "internal/locklog"},
 
 	"membackend": {".", "internal/clock", "internal/backend/"},
 

@@ -3,8 +3,9 @@
 //
 //   - Recovery: after a run fails or its process dies, [Job.Recover] runs under the next lock,
 //     before any more work.
-//   - Checkpoints: the work calls [Run.Save], and the next run resumes from [Run.Checkpoint].
-//   - Periods: with [Job.Period] or [Job.Every], a period that has succeeded is skipped on all hosts.
+//   - Checkpoints: the work calls [Run.Save], and the next run of that period resumes from [Run.Resume].
+//   - Periods: with [Job.Every], [Job.Months] or [Job.Period], a period that has succeeded is skipped
+//     on all hosts.
 //   - Monitoring: [Job.Status] reports on the runs without taking the lock.
 //
 // Recovery and work run at least once: a process can die after they finish and before that is

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"log"
+	"log/slog"
 	"strconv"
 	"time"
 
@@ -30,27 +31,27 @@ func ExampleJob_Do() {
 	defer client.Close()
 	const pages = 3
 	sourceDown := true
-	importPage := func(_ context.Context, page int) error {
+	importPage := func(_ context.Context, _ string, page int) error {
 		if page == pages && sourceDown {
 			return errors.New("the source is down")
 		}
 		fmt.Println("imported page", page)
 		return nil
 	}
-	deletePartialFiles := func(_ context.Context, token uint64) error {
-		fmt.Println("cleaned up after token", token)
+	deleteTemporaryFiles := func(_ context.Context, run string) error {
+		fmt.Println("cleaned up after run", run)
 		return nil
 	}
 
 	j := job.Job{
 		Key: "import",
 		Recover: func(ctx context.Context, run *job.Run) error {
-			return deletePartialFiles(ctx, run.Previous.Token)
+			return deleteTemporaryFiles(ctx, run.Previous.ID)
 		},
 		Work: func(ctx context.Context, run *job.Run) error {
-			done, _ := strconv.Atoi(string(run.Checkpoint)) // 0 without a checkpoint
+			done, _ := strconv.Atoi(string(run.Resume)) // 0 at the start
 			for page := done + 1; page <= pages; page++ {
-				if err := importPage(ctx, page); err != nil {
+				if err := importPage(ctx, run.ID, page); err != nil {
 					return err
 				}
 				if err := run.Save(ctx, []byte(strconv.Itoa(page))); err != nil {
@@ -69,7 +70,7 @@ func ExampleJob_Do() {
 	// imported page 1
 	// imported page 2
 	// the source is down
-	// cleaned up after token 1
+	// cleaned up after run 1
 	// imported page 3
 	// <nil>
 }
@@ -103,7 +104,7 @@ func ExampleRun_SaveTx() {
 		return tx.Commit()
 	}
 	j := job.Job{Key: "import", Work: func(ctx context.Context, run *job.Run) error {
-		done, _ := strconv.Atoi(string(run.Checkpoint))
+		done, _ := strconv.Atoi(string(run.Resume))
 		for page := done + 1; page <= 100; page++ {
 			if err := importPage(ctx, run, page); err != nil {
 				return err
@@ -128,13 +129,21 @@ func ExampleJob_Do_daily() {
 		return nil
 	}
 
-	j := job.Job{Key: "report", Every: 24 * time.Hour, Location: berlin, Work: buildReport}
-	switch err := j.Do(ctx, client); {
-	case errors.Is(err, job.ErrDone):
-		fmt.Println("today's report is done")
-	case err != nil:
-		log.Print(err)
+	report := job.Job{
+		Key:      "report",
+		Every:    24 * time.Hour,
+		Location: berlin,
+		Offset:   -time.Hour,
+		Options:  []locker.Option{locker.WithWait(time.Hour), locker.WithLogger(slog.Default())},
+		Work:     buildReport,
 	}
+	// Call this at midnight, and again at 04:00 and 08:00 to retry a failure.
+	tick := func() {
+		if err := report.Do(ctx, client); err != nil && !errors.Is(err, job.ErrSucceeded) {
+			slog.Error("no report", "error", err)
+		}
+	}
+	tick()
 	// Output: building the report
 }
 
@@ -147,7 +156,7 @@ func ExampleJob_Do_oncePerPeriod() {
 		return nil
 	}}
 	for range 2 {
-		if err := j.Do(ctx, client); errors.Is(err, job.ErrDone) {
+		if err := j.Do(ctx, client); errors.Is(err, job.ErrSucceeded) {
 			fmt.Println("already sent")
 		}
 	}
@@ -156,12 +165,56 @@ func ExampleJob_Do_oncePerPeriod() {
 	// already sent
 }
 
+// A backfill runs an older period, and leaves the newer ones as they are.
+func ExampleJob_Do_backfill() {
+	ctx, client := context.Background(), newClient()
+	defer client.Close()
+
+	j := job.Job{Key: "invoices", Months: 1, Location: time.UTC, Work: func(_ context.Context, run *job.Run) error {
+		fmt.Println("sending the invoices for", run.Period)
+		return nil
+	}}
+	j.At = time.Date(2020, time.March, 1, 0, 0, 0, 0, time.UTC)
+	fmt.Println(j.Do(ctx, client))
+
+	j.At = j.At.AddDate(0, -1, 0)
+	fmt.Println(errors.Is(j.Do(ctx, client), job.ErrSuperseded))
+	j.Force = true
+	fmt.Println(j.Do(ctx, client))
+	// Output:
+	// sending the invoices for 2020-03-01T00:00:00Z
+	// <nil>
+	// true
+	// sending the invoices for 2020-02-01T00:00:00Z
+	// <nil>
+}
+
+// Each run continues where the last one ended.
+func ExampleJob_Do_incremental() {
+	ctx, client := context.Background(), newClient()
+	defer client.Close()
+
+	j := job.Job{Key: "sync", KeepCheckpoint: true, Work: func(ctx context.Context, run *job.Run) error {
+		cursor, _ := strconv.Atoi(string(run.Resume))
+		fmt.Println("copying the rows after", cursor)
+		return run.Save(ctx, []byte(strconv.Itoa(cursor+100)))
+	}}
+	for range 2 {
+		if err := j.Do(ctx, client); err != nil {
+			log.Print(err)
+		}
+	}
+	// Output:
+	// copying the rows after 0
+	// copying the rows after 100
+}
+
 // A new leader finishes what the last one left undone.
 func ExampleJob_DoLocked() {
 	client := newClient()
 	defer client.Close()
 
-	j := job.Job{Key: "compaction", Every: 24 * time.Hour, Work: func(context.Context, *job.Run) error {
+	j := job.Job{Key: "compaction", Every: 24 * time.Hour, Location: time.UTC, Work: func(context.Context, *job.Run) error {
 		fmt.Println("compacting")
 		return nil
 	}}

@@ -9,8 +9,24 @@ import (
 	"github.com/locker/locker"
 )
 
-// ErrDone means that a run was skipped because its period has succeeded or a newer one has begun.
-var ErrDone = errors.New("job: the period is done")
+// These errors are wrapped. Test for them with [errors.Is].
+var (
+	// ErrSucceeded means that a run was skipped because its period has succeeded. It is the only
+	// error that a scheduler should ignore.
+	ErrSucceeded = errors.New("job: the period is done")
+	// ErrSuperseded means that a run was skipped although no success of its period is on record,
+	// because a newer period has begun. That happens to a backfill without [Job.Force], and after
+	// the length or the time zone of the periods has changed.
+	ErrSuperseded = errors.New("job: the period was skipped")
+	// ErrFuture means that the record has a run from the future, because this host's clock or another's
+	// is wrong. No earlier period can run until a call with [Job.Force] has repaired the record.
+	ErrFuture = errors.New("job: the record is from the future")
+
+	// ErrDone matches both [ErrSucceeded] and [ErrSuperseded].
+	//
+	// Deprecated: a program that ignores it can lose a period in silence. Use ErrSucceeded.
+	ErrDone = errors.New("job: the period is done")
+)
 
 var errShared = errors.New("a job needs an exclusive lock, and cannot be combined with WithShared")
 
@@ -26,6 +42,10 @@ type Job struct {
 	// Work does not start, and the next call recovers the same run. It must therefore be safe to
 	// repeat. If it undoes work, it must also change or discard the checkpoint with [Run.Save].
 	Recover func(ctx context.Context, run *Run) error
+	// KeepCheckpoint keeps the checkpoint after a success, and makes it the [Run.Resume] of the next
+	// run in any period. Use it for the cursor of an incremental import. A caller without it discards
+	// the checkpoint when it succeeds.
+	KeepCheckpoint bool
 
 	// Period, if not empty, names the period that the run is for, such as "2026-12". It is at most
 	// 128 bytes of printable UTF-8. Later periods must have greater names. Two RFC 3339 times are
@@ -35,8 +55,21 @@ type Job struct {
 	// clock in Location: 24 hours is a calendar day, and seven days begin on Monday. A period's
 	// name is its start in RFC 3339.
 	Every time.Duration
-	// Location is the time zone for Every. The default is UTC.
+	// Months is like Every for calendar months. They are counted from January, so 3 is a quarter.
+	Months int
+	// Location is the time zone for Every and Months. The default is UTC. Set it to the zone of the
+	// schedule: otherwise a daily job can skip a day when the clocks change.
 	Location *time.Location
+	// Offset moves the boundaries between the periods of Every or Months, and keeps their names. It
+	// must be shorter than a period. Use it if the job is scheduled at a boundary, where a clock that
+	// is slightly off selects the wrong period. With -time.Hour, a day begins at 23:00 on the day
+	// before, which suits a job at midnight. With time.Hour it ends at 01:00, for a job at 23:59.
+	Offset time.Duration
+	// At, if not zero, replaces the time of the call for Every and Months.
+	At time.Time
+	// Force runs the work even if its period has succeeded or a newer one has begun, for example to
+	// backfill. Newer periods stay as they are. The period counts as unfinished until this run succeeds.
+	Force bool
 
 	// Options configure the lock. A job has one holder, so [locker.WithPermits] is ignored, and
 	// [locker.WithShared] is an error.
@@ -49,7 +82,8 @@ type Job struct {
 // the lock. It returns nil if a success was recorded. Otherwise the error matches:
 //
 //   - The error of [locker.Client.Acquire], or [errors.ErrUnsupported] if the backend keeps no records.
-//   - [ErrDone], if the period was skipped.
+//   - [ErrSucceeded], [ErrSuperseded] or [ErrFuture], if the period was skipped. A skip that is probably
+//     wrong is also logged as a warning; see [locker.WithLogger].
 //   - The error of Recover or Work.
 //   - [locker.ErrLost], if the lock was lost.
 //   - The error of the record's server. Work may then have succeeded, and may run again.
@@ -118,13 +152,15 @@ func (j Job) prepare(client *locker.Client) (*runner, error) {
 	if j.Work == nil {
 		return nil, j.fail(errors.New("the work function is nil"))
 	}
-	period, err := j.PeriodAt(time.Now())
+	if j.At.IsZero() {
+		j.At = time.Now()
+	}
+	period, err := j.PeriodAt(j.At)
 	if err != nil {
 		return nil, j.fail(err)
 	}
-	j.Period = period
 	store, err := j.store(client)
-	return &runner{job: j, store: store}, err
+	return &runner{job: j, period: period, store: store}, err
 }
 
 func (j Job) store(client *locker.Client) (locker.RecordStore, error) {

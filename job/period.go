@@ -11,20 +11,89 @@ import (
 
 const maxPeriodLength = 128
 
+// shortestMonth limits the Offset of a job with Months.
+const shortestMonth = 28 * 24 * time.Hour
+
 // PeriodAt returns the name of the period for a call at the given time, or "" if the job has none.
-// Use it to fix the period before waiting for the lock that you pass to [Job.DoLocked].
+// To fix the period before waiting for the lock that you pass to [Job.DoLocked], set [Job.At].
 func (j Job) PeriodAt(now time.Time) (string, error) {
+	if err := j.validatePeriod(); err != nil {
+		return "", err
+	}
+	if j.length() == "" {
+		return j.Period, nil
+	}
+	return j.start(now).Format(time.RFC3339Nano), nil
+}
+
+func (j Job) validatePeriod() error {
 	switch {
 	case j.Every < 0:
-		return "", fmt.Errorf("invalid Every %v: the duration must not be negative", j.Every)
+		return fmt.Errorf("invalid Every %v: the duration must not be negative", j.Every)
+	case j.Months < 0 || j.Months > 1200:
+		return fmt.Errorf("invalid Months %d: the limit is 1 to 1200", j.Months)
 	case j.Every > 0 && j.Period != "":
-		return "", errors.New("set Period or Every, not both")
-	case j.Every > 0:
-		return periodStart(now.In(cmp.Or(j.Location, time.UTC)), j.Every).Format(time.RFC3339Nano), nil
+		return errors.New("set Period or Every, not both")
+	case j.Months > 0 && (j.Every > 0 || j.Period != ""):
+		return errors.New("set only one of Period, Every and Months")
+	case j.Offset != 0 && j.length() == "":
+		return errors.New("an Offset needs Every or Months")
+	case j.Offset != 0 && j.Offset.Abs() >= j.shortest():
+		return fmt.Errorf("the offset %v must be shorter than the period", j.Offset)
 	case printable(j.Period, maxPeriodLength) != j.Period:
-		return "", fmt.Errorf("the period must be printable UTF-8 of at most %d bytes", maxPeriodLength)
+		return fmt.Errorf("the period must be printable UTF-8 of at most %d bytes", maxPeriodLength)
 	}
-	return j.Period, nil
+	return nil
+}
+
+// length describes the length of the job's periods, or is "" if they do not follow the clock.
+func (j Job) length() string {
+	switch {
+	case j.Every > 0:
+		return j.Every.String()
+	case j.Months > 0:
+		return fmt.Sprint(j.Months, "mo")
+	}
+	return ""
+}
+
+// shortest returns about the length of the shortest period.
+func (j Job) shortest() time.Duration { return j.Every + time.Duration(j.Months)*shortestMonth }
+
+// start returns the time that names the period of a call at t.
+func (j Job) start(t time.Time) time.Time {
+	t = t.Add(-j.Offset).In(cmp.Or(j.Location, time.UTC))
+	if j.Months == 0 {
+		return periodStart(t, j.Every)
+	}
+	month := 12*t.Year() + int(t.Month()-time.January)
+	month -= month % j.Months
+	return onClock(time.Date(month/12, time.January+time.Month(month%12), 1, 0, 0, 0, 0, time.UTC), t.Location())
+}
+
+// nearBoundary is how close to a boundary a call must be to count as scheduled at it. It is less than
+// a minute, so that a job that is retried every minute does not count.
+const nearBoundary = 45 * time.Second
+
+// doubt returns why the caller probably meant another period than that of a run which began at
+// succeeded, or "" if there is no such reason.
+func (j Job) doubt(succeeded time.Time) string {
+	if j.shortest() < 10*nearBoundary || !j.start(succeeded).Equal(j.start(j.At)) {
+		return ""
+	}
+	local := j
+	local.Location = time.Local
+	if j.Location == nil && j.shortest() >= 24*time.Hour && local.start(succeeded).Before(local.start(j.At)) {
+		return "the job was skipped, although a new period has begun in this host's time zone; " +
+			"periods are in UTC unless you set the zone (Job.Location, or --time-zone)"
+	}
+	ranAtStart := j.start(succeeded.Add(-nearBoundary)).Before(j.start(succeeded))
+	calledAtEnd := j.start(j.At.Add(nearBoundary)).After(j.start(j.At))
+	if ranAtStart && calledAtEnd {
+		return "the job was skipped, although its last run was almost a whole period ago; " +
+			"if it is scheduled at the boundary of two periods, move that (Job.Offset, or --period-offset)"
+	}
+	return ""
 }
 
 // periodStart rounds t down to a multiple of every on the clock of its time zone.
@@ -34,9 +103,14 @@ func periodStart(t time.Time, every time.Duration) time.Time {
 	if every <= time.Hour {
 		return t.Add(start.Sub(clock)) // the hour that repeats in autumn has periods of its own
 	}
-	local := time.Date(start.Year(), start.Month(), start.Day(),
-		start.Hour(), start.Minute(), start.Second(), start.Nanosecond(), t.Location())
-	if clockAt(local).Before(start) { // the clocks skipped the start, so the period begins when they changed
+	return onClock(start, t.Location())
+}
+
+// onClock is the inverse of clockAt. If the zone skipped that time, it returns when the clocks changed.
+func onClock(clock time.Time, zone *time.Location) time.Time {
+	local := time.Date(clock.Year(), clock.Month(), clock.Day(),
+		clock.Hour(), clock.Minute(), clock.Second(), clock.Nanosecond(), zone)
+	if clockAt(local).Before(clock) {
 		_, local = local.ZoneBounds()
 	}
 	return local

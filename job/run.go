@@ -14,6 +14,9 @@ import (
 type Run struct {
 	// Lock is the run's lock. Fence the work's writes with its token.
 	Lock *locker.Lock
+	// ID names the run, also among several under one lock. It consists of digits and "-". Name
+	// temporary data after it, so that recovery can find them by Previous.ID.
+	ID string
 	// Period is the period that the run is for, or "".
 	Period string
 
@@ -23,10 +26,16 @@ type Run struct {
 	// LastPeriod is the last period that succeeded, or "". The work can catch up on those in between.
 	LastPeriod string
 
-	// Checkpoint is the last checkpoint that was saved since the last success, or nil. Save does not
-	// change this field.
+	// Resume is the last checkpoint that an unfinished run of the same period saved, or nil if the
+	// work must start from the beginning. In Recover it belongs to the period of Previous. See also
+	// [Job.KeepCheckpoint]. Save does not change this field.
+	Resume []byte
+	// Checkpoint is the last checkpoint that was saved since the last success, or nil.
+	//
+	// Deprecated: it can be from another period, and work that resumes from it then leaves out the
+	// start of its own. Use Resume.
 	Checkpoint []byte
-	// CheckpointPeriod is the period whose work saved Checkpoint. It may be older than Period.
+	// CheckpointPeriod is the period whose work saved Checkpoint. It may differ from Period.
 	CheckpointPeriod string
 
 	runner *runner
@@ -34,8 +43,8 @@ type Run struct {
 	ended  bool   // guarded by runner.mu
 }
 
-// Save records the run's progress, so that the next run can resume from it if this one does not
-// succeed. An empty checkpoint discards the saved one. The limit is [MaxCheckpoint] bytes.
+// Save records the run's progress, so that the next run of its period can resume from it if this one
+// does not succeed. An empty checkpoint discards the saved one. The limit is [MaxCheckpoint] bytes.
 //
 // Save makes one attempt of a few seconds even if ctx is canceled, so that work that is stopping can
 // save its progress. During an outage it retries for up to a minute, while ctx is not done and the

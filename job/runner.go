@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/locker/locker"
+	"github.com/locker/locker/internal/locklog"
 )
 
 // Limits on one access to the record.
@@ -22,10 +23,12 @@ const (
 // again afterwards.
 type runner struct {
 	job       Job
+	period    string // derived from job
+	id        string // see Run.ID
 	store     locker.RecordStore
 	lock      *locker.Lock
 	succeeded bool // a success has been recorded
-	skipped   bool // the period was already done
+	skipped   bool // the period was not admitted
 
 	mu     sync.Mutex // guards the rest while Recover or Work runs
 	state  state
@@ -44,17 +47,14 @@ func (r *runner) run(ctx context.Context, lock *locker.Lock) error {
 	if r.state, err = r.claim(ctx); err != nil {
 		return err
 	}
+	r.id = runID(lock.Token(), r.seq)
 	r.state.markVanished()
-	if err := r.state.admit(r.job.Period); err != nil {
-		r.skipped = errors.Is(err, ErrDone)
-		return r.job.fail(err)
+	r.state.Recovering = false // that recovery has vanished too
+	if skip := r.state.admit(r.period, r.job.length()); skip != nil && !r.job.Force {
+		return r.skip(ctx, skip)
 	}
-	previous := r.state.Last
-	attempt := Attempt{
-		Outcome: Running, Token: lock.Token(), Holder: printable(lock.Holder(), locker.MaxHolderLength),
-		Period: r.job.Period, Started: time.Now().UTC(),
-	}
-	if previous.Unfinished() && !r.state.Recovered && r.job.Recover != nil {
+	previous, attempt := r.state.Last, r.newAttempt()
+	if r.needsRecovery() {
 		if err := r.recover(ctx, attempt); err != nil {
 			return err
 		}
@@ -62,26 +62,84 @@ func (r *runner) run(ctx context.Context, lock *locker.Lock) error {
 	if ctx.Err() != nil {
 		return context.Cause(ctx)
 	}
-	r.state.begin(attempt)
+	r.state.begin(attempt, r.job)
 	if err := r.write(ctx); err != nil {
 		return err
 	}
-	return r.call(ctx, r.job.Work, r.newRun(previous, r.job.Period), func(result error) error {
-		r.state.end(attempt.ended(result))
+	run := r.newRun(previous, r.period)
+	run.Resume = r.state.resume(r.period, r.job)
+	return r.call(ctx, r.job.Work, run, func(result error) error {
+		if result == nil && r.job.KeepCheckpoint {
+			if err := r.refresh(context.WithoutCancel(ctx)); err != nil {
+				return r.job.fail(fmt.Errorf("the work succeeded, but that was not recorded: %w", err))
+			}
+		}
+		r.state.end(attempt.ended(result), r.job)
 		err := r.conclude(ctx, result)
 		r.succeeded = err == nil
 		return err
 	})
 }
 
-// recover runs Recover. The write that begins the work records its success.
+func (r *runner) newAttempt() Attempt {
+	return Attempt{
+		Outcome: Running, ID: r.id, Token: r.lock.Token(), Holder: printable(r.lock.Holder(), locker.MaxHolderLength),
+		Period: r.period, Started: time.Now().UTC(),
+	}
+}
+
+// skip ends a call whose period was not admitted, and warns if that is probably wrong.
+func (r *runner) skip(ctx context.Context, reason error) error {
+	warn := func(message string, args ...any) {
+		locklog.From(ctx).WarnContext(ctx, message, append([]any{"key", r.job.Key}, args...)...)
+	}
+	if errors.Is(reason, ErrSucceeded) {
+		if doubt := r.job.doubt(r.state.LastSuccess.Started); doubt != "" && r.state.LastSuccess.Period == r.period {
+			warn(doubt, "period", r.period)
+		}
+		r.skipped = true
+		return r.job.fail(reason)
+	}
+	if err := r.state.checkClock(r.job, time.Now()); err != nil {
+		return r.job.fail(err)
+	}
+	if r.needsRecovery() { // no run may be admitted for a long time
+		if err := r.recover(ctx, r.newAttempt()); err != nil {
+			return err
+		}
+		r.state.Recovered = true
+		if err := r.write(ctx); err != nil {
+			return err
+		}
+	}
+	warn("the job was skipped, although its period may never have run; to run it, use Job.Force or --force",
+		"period", r.period, "newest", r.state.NewestPeriod)
+	r.skipped = true
+	return r.job.fail(reason)
+}
+
+func (r *runner) needsRecovery() bool {
+	return r.state.Last.Unfinished() && !r.state.Recovered && r.job.Recover != nil
+}
+
+// recover runs Recover. The caller's next write records its success.
 func (r *runner) recover(ctx context.Context, attempt Attempt) error {
+	// Status recognizes a recovery by a newer token than the failed run's, unless they share a lock.
+	if r.state.LastFailure.Token == attempt.Token {
+		r.state.Recovering = true
+		if err := r.write(ctx); err != nil {
+			return err
+		}
+	}
 	// A checkpoint that recovery changes still describes the work of the earlier period.
 	period := r.state.CheckpointPeriod
 	if r.state.checkpoint == nil {
 		period = r.state.Last.Period
 	}
-	return r.call(ctx, r.job.Recover, r.newRun(r.state.Last, period), func(result error) error {
+	run := r.newRun(r.state.Last, period)
+	run.Resume = r.state.resume(r.state.Last.Period, r.job)
+	return r.call(ctx, r.job.Recover, run, func(result error) error {
+		r.state.Recovering = false
 		switch {
 		case result != nil:
 			result = fmt.Errorf("recovery: %w", result)
@@ -95,9 +153,10 @@ func (r *runner) recover(ctx context.Context, attempt Attempt) error {
 	})
 }
 
+// newRun returns a Run whose checkpoints belong to period.
 func (r *runner) newRun(previous Attempt, period string) *Run {
 	return &Run{
-		Lock: r.lock, Period: r.job.Period, Previous: previous, LastPeriod: r.state.SucceededPeriod,
+		Lock: r.lock, ID: r.id, Period: r.period, Previous: previous, LastPeriod: r.state.SucceededPeriod,
 		Checkpoint: bytes.Clone(r.state.checkpoint), CheckpointPeriod: r.state.CheckpointPeriod,
 		runner: r, period: period,
 	}

@@ -32,6 +32,7 @@ const (
 // Attempt describes one run. Its times come from the holder's clock. Fields may be added.
 type Attempt struct {
 	Outcome Outcome   `json:"outcome"`
+	ID      string    `json:"id,omitzero"` // see Run.ID
 	Token   uint64    `json:"token"`
 	Holder  string    `json:"holder"`
 	Period  string    `json:"period,omitzero"`
@@ -49,14 +50,14 @@ const formatVersion = 1
 // state is the content of a job's record: a line of JSON, followed by the checkpoint's bytes.
 type state struct {
 	Version     int     `json:"version"`
-	Last        Attempt `json:"last,omitzero"`      // the last run whose work began
-	Recovered   bool    `json:"recovered,omitzero"` // Last is unfinished, and its recovery has succeeded
+	Last        Attempt `json:"last,omitzero"`       // the last run whose work began
+	Recovered   bool    `json:"recovered,omitzero"`  // Last is unfinished, and its recovery has succeeded
+	Recovering  bool    `json:"recovering,omitzero"` // Last is being recovered under its own lock
 	LastSuccess Attempt `json:"last_success,omitzero"`
 	LastFailure Attempt `json:"last_failure,omitzero"` // of work or of recovery
 	Failures    int     `json:"failures,omitzero"`     // since LastSuccess
 
-	NewestPeriod     string `json:"newest_period,omitzero"`    // the greatest period whose work began
-	SucceededPeriod  string `json:"succeeded_period,omitzero"` // the greatest period that succeeded
+	periods
 	CheckpointPeriod string `json:"checkpoint_period,omitzero"`
 	checkpoint       []byte
 }
@@ -77,7 +78,20 @@ func decode(rec locker.Record) (state, error) {
 	if len(checkpoint) > 0 {
 		s.checkpoint = checkpoint
 	}
+	for _, a := range []*Attempt{&s.Last, &s.LastSuccess, &s.LastFailure} {
+		if a.ID == "" && a.Outcome != "" { // an earlier release wrote it
+			a.ID = runID(a.Token, 0)
+		}
+	}
 	return s, nil
+}
+
+// runID names the run that begins after seq writes under a token.
+func runID(token, seq uint64) string {
+	if seq == 0 {
+		return fmt.Sprint(token)
+	}
+	return fmt.Sprint(token, "-", seq)
 }
 
 func (s state) encode() ([]byte, error) {
@@ -103,39 +117,44 @@ func (s *state) countFailure(a Attempt) {
 	s.Failures++
 }
 
-// admit returns an error matching ErrDone if the period must not run.
-func (s *state) admit(period string) error {
-	switch {
-	case period == "" || s.NewestPeriod == "":
-		return nil
-	case comparePeriods(period, s.NewestPeriod) < 0:
-		return fmt.Errorf("%w: %s is older than %s, which has begun", ErrDone, period, s.NewestPeriod)
-	case s.SucceededPeriod != "" && comparePeriods(period, s.SucceededPeriod) <= 0:
-		return fmt.Errorf("%w: %s has succeeded", ErrDone, period)
-	}
-	return nil
-}
-
 // begin records that the work of a is about to start.
-func (s *state) begin(a Attempt) {
+func (s *state) begin(a Attempt, j Job) {
 	s.Last, s.Recovered = a, false
-	if a.Period != "" {
-		s.NewestPeriod = a.Period
+	if a.Period == "" {
+		return
 	}
+	if j.Force {
+		s.forgetFuture(j, a.Started)
+	}
+	if s.lengthDiffers(j.length()) && s.CheckpointPeriod == a.Period {
+		s.CheckpointPeriod = "" // the name now means another period
+	}
+	s.periods.begin(a.Period, j.length())
 }
 
 // end records how the work ended.
-func (s *state) end(a Attempt) {
+func (s *state) end(a Attempt, j Job) {
 	s.Last = a
 	if a.Outcome != Succeeded {
 		s.countFailure(a)
 		return
 	}
 	s.LastSuccess, s.Failures = a, 0
-	s.checkpoint, s.CheckpointPeriod = nil, ""
-	if a.Period != "" {
-		s.SucceededPeriod = a.Period
+	backfill := a.Period != "" && s.CheckpointPeriod != "" && comparePeriods(a.Period, s.CheckpointPeriod) < 0
+	if !j.KeepCheckpoint && !backfill {
+		s.checkpoint, s.CheckpointPeriod = nil, ""
 	}
+	if a.Period != "" {
+		s.succeed(a.Period)
+	}
+}
+
+// resume returns the checkpoint from which the work of a period may continue, or nil.
+func (s *state) resume(period string, j Job) []byte {
+	if j.KeepCheckpoint || comparePeriods(period, s.CheckpointPeriod) == 0 {
+		return bytes.Clone(s.checkpoint)
+	}
+	return nil
 }
 
 // printable returns up to limit bytes of text as valid UTF-8, with spaces for control characters.

@@ -3,6 +3,7 @@ package job
 import (
 	"context"
 	"errors"
+	"time"
 
 	"github.com/locker/locker"
 )
@@ -18,8 +19,11 @@ type Status struct {
 	LastSuccess, LastFailure Attempt
 	// Failures counts the failures since LastSuccess.
 	Failures int
-	// Checkpoint is what the next run would resume from.
+	// Checkpoint is the saved checkpoint, if any.
 	Checkpoint []byte
+	// Err matches [ErrFuture] if Last or LastSuccess is from the future. The age of the last success
+	// then means nothing, so alert on Err too.
+	Err error
 }
 
 // Status reads the job's record without taking the lock. It uses only Key and Records.
@@ -57,14 +61,15 @@ func (j Job) Status(ctx context.Context, client *locker.Client) (Status, error) 
 			continue
 		}
 		s.markVanished()
-		recovering := holding.Token == rec.Token && rec.Token != s.LastFailure.Token && !s.Recovered
-		return s.status(recovering), nil
+		claimed := holding.Token == rec.Token
+		recovering := s.Recovering || rec.Token != s.LastFailure.Token && !s.Recovered
+		return s.status(claimed && recovering), nil
 	}
 }
 
 func (s state) status(running bool) Status {
 	return Status{
 		Running: running, Last: s.Last, LastSuccess: s.LastSuccess, LastFailure: s.LastFailure,
-		Failures: s.Failures, Checkpoint: s.checkpoint,
+		Failures: s.Failures, Checkpoint: s.checkpoint, Err: futureRun(time.Now(), s.Last, s.LastSuccess),
 	}
 }

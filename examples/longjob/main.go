@@ -62,7 +62,7 @@ func run(ctx context.Context, out io.Writer) error {
 		},
 		Work: func(ctx context.Context, run *job.Run) error {
 			worker := run.Lock.Holder()
-			done, _ := strconv.Atoi(string(run.Checkpoint)) // 0 without a checkpoint
+			done, _ := strconv.Atoi(string(run.Resume)) // 0 without a checkpoint
 			say("%s starts at page %d with token %d", worker, done+1, run.Lock.Token())
 			for page := done + 1; page <= pages; page++ {
 				select {

@@ -14,8 +14,8 @@ import (
 
 // Gocron adds j to a gocron scheduler. The scheduler's Shutdown cancels a running job.
 //
-// Every host may run the same schedule. Set j.Every, and schedule more often than that: the extra
-// calls are skipped after a success, and retry after a failure.
+// Every host may run the same schedule. Set j.Every and j.Location, and schedule more often than that:
+// the extra calls are skipped after a success, and retry after a failure.
 func Gocron(s gocron.Scheduler, when gocron.JobDefinition, client *locker.Client, j job.Job) error {
 	task := gocron.NewTask(func(ctx context.Context) { tick(ctx, client, j) })
 	_, err := s.NewJob(when, task, gocron.WithName(j.Key))
@@ -32,7 +32,7 @@ func Cron(ctx context.Context, c *cron.Cron, spec string, client *locker.Client,
 func tick(ctx context.Context, client *locker.Client, j job.Job) {
 	j.Options = append([]locker.Option{locker.WithNoWait()}, j.Options...)
 	err := j.Do(ctx, client)
-	if err != nil && !errors.Is(err, locker.ErrHeld) && !errors.Is(err, job.ErrDone) {
+	if err != nil && !errors.Is(err, locker.ErrHeld) && !errors.Is(err, job.ErrSucceeded) {
 		slog.ErrorContext(ctx, "job failed", "key", j.Key, "error", err)
 	}
 }

@@ -108,7 +108,7 @@ func work(ctx context.Context, s setup) error {
 		case err == nil:
 			report(event{Kind: succeeded, Token: im.token, Period: period})
 			period++
-		case errors.Is(err, job.ErrDone):
+		case errors.Is(err, job.ErrSucceeded), errors.Is(err, job.ErrSuperseded):
 			period++
 		case errors.Is(err, errors.ErrUnsupported):
 			return err
@@ -134,7 +134,7 @@ func (im *importer) recover(_ context.Context, run *job.Run) error {
 func (im *importer) work(ctx context.Context, run *job.Run) error {
 	ctx = context.WithoutCancel(ctx)
 	period, _ := strconv.Atoi(run.Period)
-	done, _ := strconv.Atoi(string(run.Checkpoint))
+	done, _ := strconv.Atoi(string(run.Resume))
 	im.token = run.Lock.Token()
 	report(event{Kind: began, Token: im.token, Period: period})
 	for row := done + 1; row <= rowsPerPeriod; row++ {

@@ -1,0 +1,157 @@
+package job
+
+import (
+	"fmt"
+	"slices"
+	"time"
+)
+
+// clockTolerance is how far in the future a record may be before a clock counts as wrong. It is
+// generous, because a clock that is slightly ahead delays one period at most.
+const clockTolerance = time.Hour
+
+// maxHistory is the most bytes of names in periods.Succeeded, which is enough for about 80.
+const maxHistory = 2000
+
+// periods is the part of a job's record that decides whether a period runs.
+type periods struct {
+	NewestPeriod    string `json:"newest_period,omitzero"`    // the greatest period whose work began
+	SucceededPeriod string `json:"succeeded_period,omitzero"` // the greatest period that succeeded
+
+	// Earlier releases drop these fields, which makes some skipped periods count as superseded.
+	Succeeded []string `json:"succeeded,omitzero"` // the latest periods that succeeded, oldest first
+	Length    string   `json:"length,omitzero"`    // of those periods; see Job.length
+}
+
+// skipError says why a period was skipped. It matches its reason and ErrDone.
+type skipError struct {
+	reason error
+	detail string
+}
+
+func (e skipError) Error() string   { return e.reason.Error() + ": " + e.detail }
+func (e skipError) Unwrap() []error { return []error{e.reason, ErrDone} }
+
+// admit returns a skipError if the period must not run.
+func (p *periods) admit(period, length string) error {
+	if period == "" || p.NewestPeriod == "" {
+		return nil
+	}
+	older := comparePeriods(period, p.NewestPeriod) < 0
+	reached := p.SucceededPeriod != "" && comparePeriods(period, p.SucceededPeriod) <= 0
+	switch {
+	case !older && !reached:
+		return nil
+	case p.lengthDiffers(length): // a week has the name of its Monday
+		return skipError{ErrSuperseded, fmt.Sprintf("%s is not newer than %s, which began when a period was %s long", period, p.NewestPeriod, p.Length)}
+	case slices.ContainsFunc(p.successes(), samePeriod(period)):
+		return skipError{ErrSucceeded, period + " has succeeded"}
+	}
+	return skipError{ErrSuperseded, fmt.Sprintf("no success of %s is on record, and %s has begun", period, p.NewestPeriod)}
+}
+
+func (p *periods) lengthDiffers(length string) bool {
+	return length != "" && p.Length != "" && length != p.Length
+}
+
+func samePeriod(a string) func(string) bool {
+	return func(b string) bool { return comparePeriods(a, b) == 0 }
+}
+
+// successes returns a copy of the periods that are known to have succeeded, oldest first.
+func (p *periods) successes() []string {
+	if len(p.Succeeded) == 0 && p.SucceededPeriod != "" && p.Length == "" {
+		return []string{p.SucceededPeriod}
+	}
+	return slices.Clone(p.Succeeded)
+}
+
+// begin records that a period's work is about to start. If it is forced to run again, its earlier
+// success no longer counts, because the new run may leave the work half done.
+func (p *periods) begin(period, length string) {
+	p.forget(samePeriod(period))
+	if p.lengthDiffers(length) {
+		p.Succeeded = nil
+	}
+	if length != "" {
+		p.Length = length
+	}
+	if p.NewestPeriod == "" || comparePeriods(period, p.NewestPeriod) > 0 {
+		p.NewestPeriod = period
+	}
+}
+
+// succeed records a period's success.
+func (p *periods) succeed(period string) {
+	p.Succeeded = p.successes()
+	i, _ := slices.BinarySearchFunc(p.Succeeded, period, comparePeriods)
+	p.Succeeded = slices.Insert(p.Succeeded, i, period)
+	size := 0
+	for _, name := range p.Succeeded {
+		size += len(name) + len(`"",`)
+	}
+	for size > maxHistory {
+		size -= len(p.Succeeded[0]) + len(`"",`)
+		p.Succeeded = p.Succeeded[1:]
+	}
+	if p.SucceededPeriod == "" || comparePeriods(period, p.SucceededPeriod) > 0 {
+		p.SucceededPeriod = period
+	}
+}
+
+// forget makes it as if the periods that match had never begun.
+func (p *periods) forget(match func(period string) bool) {
+	p.Succeeded = slices.DeleteFunc(p.successes(), match)
+	if p.SucceededPeriod != "" && match(p.SucceededPeriod) {
+		p.SucceededPeriod = ""
+		if n := len(p.Succeeded); n > 0 {
+			p.SucceededPeriod = p.Succeeded[n-1]
+		}
+	}
+	if p.NewestPeriod != "" && match(p.NewestPeriod) {
+		p.NewestPeriod = p.SucceededPeriod
+	}
+}
+
+// futureRun returns an error that matches ErrFuture if one of the runs began after now.
+func futureRun(now time.Time, runs ...Attempt) error {
+	for _, a := range runs {
+		if a.Started.After(now.Add(clockTolerance)) {
+			return fmt.Errorf("%w: %s ran the job at %s, but this host's time is %s; %s",
+				ErrFuture, a.Holder, a.Started.Format(time.RFC3339), now.UTC().Format(time.RFC3339), futureRemedy)
+		}
+	}
+	return nil
+}
+
+const futureRemedy = "correct the clock that is wrong, and then force one run (Job.Force, or locker run --force)"
+
+// isFuture reports whether a period is named after a time that has not come. Offset is that of the job.
+func isFuture(period string, now time.Time, offset time.Duration) bool {
+	start, err := time.Parse(time.RFC3339, period)
+	return err == nil && start.Add(min(offset, 0)).After(now.Add(clockTolerance))
+}
+
+// checkClock returns an error that matches ErrFuture if the newest period can only have begun
+// because a clock was wrong.
+func (s *state) checkClock(j Job, now time.Time) error {
+	for _, a := range []Attempt{s.Last, s.LastSuccess, s.LastFailure} {
+		if err := futureRun(now, a); err != nil && a.Period == s.NewestPeriod {
+			return err
+		}
+	}
+	if j.length() != "" && isFuture(s.NewestPeriod, now, j.Offset) {
+		return fmt.Errorf("%w: the period %s has begun, but this host's time is %s; %s",
+			ErrFuture, s.NewestPeriod, now.UTC().Format(time.RFC3339), futureRemedy)
+	}
+	return nil
+}
+
+// forgetFuture removes the periods that checkClock objects to.
+func (s *state) forgetFuture(j Job, now time.Time) {
+	if s.NewestPeriod == "" || s.checkClock(j, now) == nil {
+		return
+	}
+	newest := s.NewestPeriod
+	s.forget(func(period string) bool { return period == newest || isFuture(period, now, j.Offset) })
+}

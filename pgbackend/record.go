@@ -110,8 +110,11 @@ func (b *Backend) callRecord(ctx context.Context, op string, rec locker.Record, 
 		if err == nil {
 			err = body(ctx)
 		}
-		if pgerr.Code(err) == wire.LockNotAvailable {
+		switch code := pgerr.Code(err); {
+		case code == wire.LockNotAvailable:
 			return errRecordLocked
+		case code == wire.InsufficientPrivilege && !backend.NeedsSetup(err):
+			return backend.Setup(fmt.Errorf("%w; have the table's owner run: %s", err, b.grantRecords()))
 		}
 		return err
 	})
@@ -126,10 +129,14 @@ func (b *Backend) createRecords(ctx context.Context) error {
 	case code == wire.UniqueViolation, code == wire.DuplicateTable, code == wire.DuplicateObject:
 		return nil // another client was first
 	case code == wire.InsufficientPrivilege, b.opts.WithoutDDL:
-		return fmt.Errorf("cannot create the table for records (%w): have an administrator run %s; "+
-			"GRANT SELECT, INSERT, UPDATE, DELETE ON %s TO <role>", err, b.records.Definition(), b.records.Table)
+		return backend.Setup(fmt.Errorf("cannot create the table for records (%w): have an administrator run %s; %s",
+			err, b.records.Definition(), b.grantRecords()))
 	}
 	return err
+}
+
+func (b *Backend) grantRecords() string {
+	return "GRANT SELECT, INSERT, UPDATE, DELETE ON " + b.records.Table + " TO <role>"
 }
 
 func missingTable(err error) bool { return pgerr.Classify(err) == pgerr.MissingTable }

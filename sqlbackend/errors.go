@@ -6,6 +6,7 @@ import (
 	"regexp"
 	"strings"
 
+	"github.com/locker/locker/internal/backend"
 	"github.com/locker/locker/internal/backend/pgerr"
 )
 
@@ -109,8 +110,8 @@ func classify(err error) pgerr.Kind {
 func explain(err error, table, create string) error {
 	switch classify(err) {
 	case pgerr.MissingTable, pgerr.Denied:
-		return fmt.Errorf("%w; have an administrator run: %s; GRANT SELECT, INSERT, UPDATE, DELETE ON %s TO <user>",
-			err, oneLine(create), table)
+		return backend.Setup(fmt.Errorf("%w; have an administrator run: %s; GRANT SELECT, INSERT, UPDATE, DELETE ON %s TO <user>",
+			err, oneLine(create), table))
 	case pgerr.RowSecurity:
 		return fmt.Errorf("%w; %s", err, rowSecurityAdvice(table))
 	case pgerr.PreparedStatement:

@@ -47,3 +47,17 @@ func Refused(err error) error { return refusal{err} }
 type refusal struct{ error }
 
 func (r refusal) Unwrap() []error { return []error{r.error, locker.ErrRefused} }
+
+// Setup returns an error with err's message for which [NeedsSetup] is true.
+func Setup(err error) error { return setup{err} }
+
+type setup struct{ error }
+
+func (s setup) Unwrap() error { return s.error }
+
+// NeedsSetup reports whether an administrator has to create a table or grant a permission before a
+// call can succeed.
+func NeedsSetup(err error) bool {
+	_, ok := errors.AsType[setup](err)
+	return ok
+}

@@ -19,8 +19,8 @@ import (
 
 const checkpointHelp = `Saves a job's progress. Call it from a command that "locker run" has started
 with --record, --recover or --once-per. If that run does not succeed, the
-next one gets VALUE in LOCKER_CHECKPOINT. VALUE is up to 48 KiB, and an
-empty one discards the checkpoint.
+next one of its period gets VALUE in LOCKER_RESUME. VALUE is up to 48 KiB,
+and an empty one discards the checkpoint.
 
 The request goes to the supervising locker process, through the socket that
 LOCKER_SOCKET names, so it needs no URL. During an outage it waits for up to

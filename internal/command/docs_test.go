@@ -13,10 +13,10 @@ import (
 	"github.com/locker/locker/internal/servertest"
 )
 
-// recipe returns the first code block after a heading of docs/operating.md.
-func recipe(t *testing.T, heading string) string {
+// recipe returns the first code block after a heading of a page of the manual.
+func recipe(t *testing.T, page, heading string) string {
 	t.Helper()
-	text, err := os.ReadFile("../../docs/operating.md")
+	text, err := os.ReadFile("../../docs/" + page)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -42,7 +42,7 @@ func shell(t *testing.T, locks, script string) *started {
 func TestDemo(t *testing.T) {
 	servertest.Long(t)
 	t.Parallel()
-	s := shell(t, lockFolder(t), recipe(t, "Try it"))
+	s := shell(t, lockFolder(t), recipe(t, "operating.md", "Try it"))
 	for _, want := range []string{"HOLDER", `"demo" is held by`, "the second run exited with 75"} {
 		s.ends(0, want)
 	}
@@ -55,23 +55,13 @@ func TestCronRecipe(t *testing.T) {
 	if err := os.Symlink("/bin/pwd", filepath.Join(bin, "report")); err != nil {
 		t.Fatal(err)
 	}
-	_, line, _ := strings.Cut(recipe(t, "cron"), "* * * * ")
+	_, line, _ := strings.Cut(recipe(t, "operating.md", "cron"), "* * * * ")
 	for host, want := range []string{"/\n", ""} {
 		s := shell(t, "/unused", fmt.Sprintf("cd /; PATH=%s:$PATH LOCKER_URL=%s %s", bin, url, line))
 		if s.code() != 0 || s.output() != want {
 			t.Errorf("host %d: got %d, %q; want 0, %q", host, s.code(), s.output(), want)
 		}
 	}
-}
-
-// TestImportRecipe fails at the third page, and resumes there.
-func TestImportRecipe(t *testing.T) {
-	t.Parallel()
-	j := newRecorded(t)
-	j.write("import.sh", recipe(t, "Checkpoints"))
-	j.write("import-page", "#!/bin/sh\n[ $1 != 3 ] || ! mkdir failed 2>/dev/null || exit 9\necho $1\n")
-	j.prints(`locker run --key import --record -- ./import.sh`, 9, "1\n2\n")
-	j.prints(`locker run --key import --record -- ./import.sh`, 0, "3\n4\n5\n")
 }
 
 func TestHelp(t *testing.T) {
@@ -97,8 +87,8 @@ func TestDocument(t *testing.T) {
 
 <!-- Generated from the help texts in internal/command by make update. -->
 
-[Operating](operating.md) covers installation, signals, and recipes for cron, systemd, Kubernetes
-and Ansible.
+[Operating](operating.md) covers installation, signals and schedulers. [Jobs](jobs.md) has recipes for
+periods, recovery and checkpoints.
 `
 	for _, name := range []string{"", " run", " show", " break", " checkpoint", " status", " reset", " check", " bench", " completion"} {
 		var help string

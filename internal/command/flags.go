@@ -49,6 +49,10 @@ const day = 24 * time.Hour
 func parseDuration(text string) (time.Duration, error) {
 	isNumber := func(s string) bool { return s != "" && strings.Trim(s, "0123456789.") == "" }
 	text = strings.TrimSpace(text)
+	if rest, negative := strings.CutPrefix(text, "-"); negative && strings.Contains(rest, "d") && !strings.HasPrefix(rest, "-") {
+		d, err := parseDuration(rest)
+		return -d, err
+	}
 	if isNumber(text) {
 		text += "s"
 	} else if days, rest, ok := strings.Cut(text, "d"); ok && isNumber(days) {

@@ -28,14 +28,15 @@ Durations are written like 500ms, 30s, 5m, 1h30m or 2d. A bare number means
 seconds. Flags take one dash or two.
 
 Advice about probable mistakes is printed on a terminal, with --verbose, and
-by check. Failures, and anything that risks two holders, are always printed.
+by check. Failures, and risks of two holders or lost work, are always printed.
 
 Exit codes:
   1    show: the lock is free; break, reset: nothing was changed;
        status: no record, or no recent success; check: a failure
-  64   invalid arguments, URL, credentials, lock directory or state file
+  64   invalid arguments, URL, credentials, lock directory or state file;
+       run: no permission for the job's record, or one from the future
   69   the server is unavailable, the disk is full, or another error occurred
-  75   run, reset: the lock is held; run: the period is done
+  75   run, reset: the lock is held; run: the period is skipped
   76   run, checkpoint: the lock was lost
   126  run: the command cannot be executed
   127  run: the command was not found

@@ -238,7 +238,7 @@ func TestNestedRecords(t *testing.T) {
 func TestRunWithoutRecord(t *testing.T) {
 	t.Parallel()
 	j := newRecorded(t)
-	j.prints(`locker run --key k env | grep -Ec '^LOCKER_(SOCKET|CHECKPOINT|PREVIOUS|PERIOD|LAST)'`, 1, "0\n")
+	j.prints(`locker run --key k env | grep -Ec '^LOCKER_(SOCKET|CHECKPOINT|PREVIOUS|PERIOD|LAST|RUN|RESUME)'`, 1, "0\n")
 	j.start(`locker status k`).ends(exitNo, "k has no record")
 }
 
@@ -252,8 +252,8 @@ func TestOncePer(t *testing.T) {
 	j.prints(once+`-E 0 echo twice 2>&1`, 0, "")
 	j.prints(`locker show k`, 1, "k is free\n") // a skipped run keeps no hold
 	work := func(context.Context, *jobs.Run) error { return nil }
-	if err := j.do(jobs.Job{Every: 100000 * day, Work: work}); !errors.Is(err, jobs.ErrDone) {
-		t.Errorf("the same job in Go: got %v, want ErrDone", err)
+	if err := j.do(jobs.Job{Every: 100000 * day, Work: work}); !errors.Is(err, jobs.ErrSucceeded) {
+		t.Errorf("the same job in Go: got %v, want ErrSucceeded", err)
 	}
 	j.start(`locker run --key k --once-per 1d --time-zone Asia/Tokyo printenv LOCKER_PERIOD LOCKER_LAST_PERIOD`).
 		ends(0, "T00:00:00+09:00\n1917-07-16T00:00:00Z\n")

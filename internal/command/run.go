@@ -211,9 +211,12 @@ func (j *job) notAcquired(err error) error {
 	if !gaveUp || !errors.Is(err, locker.ErrHeld) {
 		return err
 	}
+	held, _ := errors.AsType[*locker.HeldError](err)
+	held = cmp.Or(held, &locker.HeldError{Key: j.key})
 	if j.heldCode != exitOK {
-		held, _ := errors.AsType[*locker.HeldError](err)
-		printMessage("%s; %s was not started", j.conflict(cmp.Or(held, &locker.HeldError{Key: j.key})), j.program())
+		printMessage("%s; %s was not started", j.conflict(held), j.program())
+	} else if j.periodic {
+		j.warnIfHolderDied(held)
 	}
 	return exitError(j.heldCode)
 }

@@ -39,9 +39,17 @@ func (c commandLine) checkRun() error {
 // word, such as "-n", may be the key of an existing lock.
 var reservedKeys = []string{"url", "key", "ttl", "wait", "no-wait", "max-hold", "grace", "on-lost", "help", "h"}
 
-// ordinaryValues are the flags that older flags take as their value. Every new flag of run belongs here,
-// because an existing command line may use its name as a value.
-var ordinaryValues = []string{"shared", "s", "record", "recover", "once-per", "time-zone", "verbose"}
+// ordinaryValues are the flags that older flags take as their value, by release. Every new flag of run
+// belongs here, because an existing command line may use its name as a value.
+var ordinaryValues = [][]string{
+	{"shared", "s", "record", "recover", "once-per", "time-zone", "verbose"},
+	{"keep-checkpoint", "period", "period-offset", "force", "done-exit-code"},
+}
+
+// generation returns 0 for a flag of the first two releases, and counts up for later ones.
+func generation(flag string) int {
+	return 1 + slices.IndexFunc(ordinaryValues, func(names []string) bool { return slices.Contains(names, flag) })
+}
 
 // checkValues detects a flag that has consumed the next one, as in "--key $UNSET --no-wait".
 func (c commandLine) checkValues() error {
@@ -50,7 +58,7 @@ func (c commandLine) checkValues() error {
 			continue
 		}
 		value, name := *o.value, flagName(*o.value)
-		ordinary := slices.Contains(ordinaryValues, name) && !slices.Contains(ordinaryValues, flagName(o.word))
+		ordinary := generation(name) > generation(flagName(o.word))
 		isFlag := strings.HasPrefix(value, "-") && c.lookup(name) != nil && !ordinary
 		switch {
 		case isFlag && o.is("key") && !slices.Contains(reservedKeys, name):

@@ -40,17 +40,22 @@ is "expiring", "expired", "taken", "disconnected" or "max hold".
 Runs with --shared hold the key together. A waiting run without it stops new
 ones. Their tokens are in no particular order, so do not write with them.
 
---record, --recover and --once-per keep a record of the key's runs beside
-the lock. A run succeeds if COMMAND exits with 0 without being told to stop.
-Any other run is unfinished. COMMAND and --recover can then call "locker
-checkpoint", and also get these variables, which are empty if unknown:
+--record keeps a record of the key's runs beside the lock. --recover,
+--keep-checkpoint, --once-per and --period imply it. A run succeeds if
+COMMAND exits with 0 without being told to stop. Any other run is unfinished.
+COMMAND and --recover can then call "locker checkpoint", and also get these
+variables, which are empty if unknown:
 
-  LOCKER_CHECKPOINT         the last checkpoint since the last success
-  LOCKER_CHECKPOINT_PERIOD  the period that saved it
-  LOCKER_PREVIOUS_TOKEN     the token of the last run that started COMMAND
-  LOCKER_PREVIOUS_OUTCOME   "succeeded", "failed" or "vanished"
-  LOCKER_PERIOD             the start of this period, in RFC 3339
+  LOCKER_RUN                the name of this run
+  LOCKER_PERIOD             --period, or the period's start in RFC 3339
+  LOCKER_RESUME             the checkpoint of an unfinished run of this period
   LOCKER_LAST_PERIOD        the last period that succeeded
+  LOCKER_PREVIOUS_RUN       the name of the last run that started COMMAND
+  LOCKER_PREVIOUS_PERIOD    its period
+  LOCKER_PREVIOUS_TOKEN     its token
+  LOCKER_PREVIOUS_OUTCOME   "succeeded", "failed" or "vanished"
+  LOCKER_CHECKPOINT         deprecated: the last checkpoint, of any period
+  LOCKER_CHECKPOINT_PERIOD  the period that saved it
 
 If --recover fails, COMMAND does not start, and locker exits with the
 script's code.
@@ -64,7 +69,8 @@ Examples:
   locker run -- ./report.sh
 
   # Once a day, although cron starts it on several hosts.
-  locker run --url redis://db1 --key report -n --once-per 1d -- ./report.sh
+  locker run --url redis://db1 --key report --wait 1h --done-exit-code 0 \
+    --once-per day --time-zone Europe/Berlin -- ./report.sh
 
   # Clean up first if the last run failed or crashed.
   locker run --key import --recover ./clean-up.sh -- ./import.sh
@@ -256,6 +262,9 @@ func (o *runOptions) parseKeys(cmd *cli.Command) error {
 		if len(o.argv) > 1 {
 			hideArguments(o.key, o.program())
 		}
+		if o.periodic {
+			warn("without --key, a period runs again whenever the command's path or arguments change")
+		}
 	case cmd.Count("key") > 1:
 		advise("only the last --key is locked; use --extra-key to lock several keys")
 	}
@@ -278,7 +287,12 @@ func (o *runOptions) label() string {
 	if o.holder != "" {
 		return o.holder
 	}
+	return strings.ToValidUTF8(fmt.Sprintf("%s%d: %s", labelPrefix(), os.Getpid(), o.program()), "?")
+}
+
+// labelPrefix returns the part of the default label that precedes the process ID.
+func labelPrefix() string {
 	host, _ := os.Hostname() // the label is useful without it
 	user := cmp.Or(os.Getenv("USER"), os.Getenv("LOGNAME"), fmt.Sprint("uid ", os.Getuid()))
-	return strings.ToValidUTF8(fmt.Sprintf("%.64s@%s pid %d: %s", user, host, os.Getpid(), o.program()), "?")
+	return fmt.Sprintf("%.64s@%s pid ", user, host)
 }

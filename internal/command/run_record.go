@@ -9,67 +9,12 @@ import (
 	"os"
 	"strconv"
 	"strings"
-	"time"
-	_ "time/tzdata" // for --time-zone in a container without a zone database
-
-	"github.com/urfave/cli/v3"
+	"syscall"
 
 	"github.com/locker/locker"
+	backendutil "github.com/locker/locker/internal/backend"
 	jobs "github.com/locker/locker/job"
 )
-
-// recordOptions is the part of run's command line that concerns the job's record.
-type recordOptions struct {
-	record   bool // set by any of the flags
-	recovery string
-	period   string // in which locker was started, however long it then waits
-}
-
-func (o *recordOptions) recordFlags() []cli.Flag {
-	return []cli.Flag{
-		&cli.BoolFlag{
-			Name: "record", Destination: &o.record,
-			Usage: `keep a record for "locker checkpoint" and "locker status"`,
-		},
-		&cli.StringFlag{
-			Name: "recover", Destination: &o.recovery,
-			Usage: "if the last run is unfinished, first run `SCRIPT` with sh, under the lock",
-		},
-		&durationFlag{
-			Name:  "once-per",
-			Usage: "skip the command if it has succeeded in this period, such as 1h or 1d",
-		},
-		&cli.StringFlag{
-			Name: "time-zone", Value: "UTC",
-			Usage: "the `ZONE` of the periods, such as Asia/Tokyo",
-		},
-	}
-}
-
-func (o *runOptions) parseRecord(line *commandLine) error {
-	cmd := line.command
-	every, zoneName := cmd.Duration("once-per"), cmd.String("time-zone")
-	implied := cmd.IsSet("recover") || cmd.IsSet("once-per")
-	switch {
-	case cmd.IsSet("recover") && strings.TrimSpace(o.recovery) == "":
-		return usagef("--recover is empty")
-	case cmd.IsSet("once-per") && every < time.Second:
-		return usagef("--once-per %v: must be at least 1s", every)
-	case cmd.IsSet("time-zone") && every == 0:
-		return usagef("--time-zone requires --once-per")
-	case implied && cmd.IsSet("record") && !o.record:
-		return usagef("--recover and --once-per need the record; omit --record=false")
-	case (implied || o.record) && o.permits > 1:
-		return usagef("--permits cannot be combined with --record, --recover or --once-per: a job has one holder")
-	}
-	o.record = o.record || implied
-	zone, err := time.LoadLocation(zoneName)
-	if err != nil || zoneName == "" {
-		return usagef("--time-zone %q: write a name such as UTC or America/New_York", zoneName)
-	}
-	o.period, err = jobs.Job{Every: every, Location: zone}.PeriodAt(time.Now())
-	return cmp.Or(err, line.checkSwitch("record"))
-}
 
 // checkRecords refuses a backend without records before a wait for its lock. Only a call can tell,
 // because it depends on the topology. Other errors are left to the run, which retries an outage.
@@ -96,7 +41,8 @@ func (j *job) runRecorded(ctx context.Context, client *locker.Client) {
 	ctx, interrupt := context.WithCancelCause(ctx)
 	defer interrupt(nil)
 	stopSignals := j.handleSignals(interrupt)
-	spec, finished := jobs.Job{Key: j.key, Period: j.period}, false
+	spec, finished := j.spec, false
+	spec.Key = j.key
 	spec.Work = func(ctx context.Context, run *jobs.Run) error {
 		stopSignals()
 		err := j.step(ctx, run, j.runProgram)
@@ -122,13 +68,38 @@ func (j *job) runRecorded(ctx context.Context, client *locker.Client) {
 		}
 	case interruptedBy(ctx) != nil:
 		j.exit.status = interruptedBy(ctx)
-	case errors.Is(err, jobs.ErrDone):
-		if j.heldCode != exitOK {
-			printMessage("%s; %s was not started", strings.Replace(describe(err), ": job: ", ": ", 1), j.program())
-		}
-		j.exit.status = exitError(j.heldCode)
+	case errors.Is(err, jobs.ErrSucceeded):
+		j.exit.status = j.skipped(err, j.doneCode)
+	case errors.Is(err, jobs.ErrSuperseded):
+		j.exit.status = j.skipped(err, j.heldCode)
+	case errors.Is(err, jobs.ErrFuture):
+		j.exit.status = j.skipped(err, exitUsage)
 	default:
 		j.exit.status = recordError(err)
+	}
+}
+
+// skipped explains why the command was not started, unless the exit code is 0.
+func (j *job) skipped(reason error, code int) error {
+	if code != exitOK {
+		printMessage("%s; %s was not started", strings.Replace(describe(reason), ": job: ", ": ", 1), j.program())
+	}
+	return exitError(code)
+}
+
+// warnIfHolderDied warns if a period is skipped in silence for a lock whose holder was a locker on
+// this host that no longer runs. A supervisor that restarts a killed job meets that.
+func (j *job) warnIfHolderDied(held *locker.HeldError) {
+	rest, local := strings.CutPrefix(held.Holder, labelPrefix())
+	number, _, _ := strings.Cut(rest, ":")
+	pid, err := strconv.Atoi(number)
+	if !local || err != nil || pid <= 0 {
+		return
+	}
+	process, err := os.FindProcess(pid)
+	if err == nil && errors.Is(process.Signal(syscall.Signal(0)), os.ErrProcessDone) {
+		warn("%s was not started because of a holder that has died, so the period may be lost; "+
+			"use --wait and --done-exit-code 0 instead of --no-wait and -E 0", j.program())
 	}
 }
 
@@ -149,7 +120,7 @@ func (j *job) step(ctx context.Context, run *jobs.Run, runChild func()) error {
 	switch {
 	case ctx.Err() != nil:
 		return context.Cause(ctx)
-	case bytes.IndexByte(run.Checkpoint, 0) >= 0: // only a Go program can have saved it
+	case bytes.IndexByte(run.Checkpoint, 0) >= 0: //nolint:staticcheck // only a Go program can have saved such a byte
 		return errors.New(`the checkpoint contains a zero byte, which LOCKER_CHECKPOINT cannot hold; "locker reset" deletes it`)
 	}
 	socket, stop, err := serveCheckpoints(run)
@@ -180,7 +151,11 @@ func recordVariables(run *jobs.Run, socket string) map[string]string {
 		previousToken = strconv.FormatUint(run.Previous.Token, 10)
 	}
 	return map[string]string{
-		"LOCKER_CHECKPOINT":        string(run.Checkpoint),
+		"LOCKER_RUN":               run.ID,
+		"LOCKER_RESUME":            string(run.Resume),
+		"LOCKER_PREVIOUS_RUN":      run.Previous.ID,
+		"LOCKER_PREVIOUS_PERIOD":   run.Previous.Period,
+		"LOCKER_CHECKPOINT":        string(run.Checkpoint), //nolint:staticcheck // released
 		"LOCKER_CHECKPOINT_PERIOD": run.CheckpointPeriod,
 		"LOCKER_PREVIOUS_TOKEN":    previousToken,
 		"LOCKER_PREVIOUS_OUTCOME":  string(run.Previous.Outcome),
@@ -198,9 +173,9 @@ func recordStore(l locker.Locker) (locker.RecordStore, error) {
 	return store, nil
 }
 
-// recordError makes it a usageError if the server's topology or settings rule out records.
+// recordError makes it a usageError if the server's topology, settings or permissions rule out records.
 func recordError(err error) error {
-	if errors.Is(err, errors.ErrUnsupported) {
+	if errors.Is(err, errors.ErrUnsupported) || backendutil.NeedsSetup(err) {
 		return usagef("%s", describe(err))
 	}
 	return err

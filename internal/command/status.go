@@ -16,13 +16,14 @@ import (
 
 const statusHelp = `Shows the record that "locker run" keeps with --record, --recover or
 --once-per. It takes no lock. The exit code is 1 if KEY has no record, or if
---max-age is set and no run has succeeded within that time.
+--max-age is set and no run has succeeded within that time. A run from the
+future also fails --max-age, because a clock is wrong.
 
 --json prints an object with the fields key, running, failures (since the
 last success), last, last_success, last_failure, checkpoint, and
 checkpoint_base64 for a checkpoint that is not text. Each of the three runs
-is null, or has the fields outcome, token, holder, started and, if known,
-ended, period and error.
+is null, or has the fields outcome, id, token, holder, started and, if
+known, ended, period and error.
 
 Examples:
   locker status report
@@ -97,6 +98,11 @@ func checkAge(key string, s jobs.Status, maxAge time.Duration) error {
 	switch age := time.Since(s.LastSuccess.Ended); {
 	case s.Last.Outcome == "":
 		return noRecord(key)
+	case s.Err != nil && maxAge == 0:
+		warn("%s", strings.TrimPrefix(s.Err.Error(), "job: "))
+		return nil
+	case s.Err != nil:
+		printMessage("%s", strings.TrimPrefix(s.Err.Error(), "job: "))
 	case maxAge == 0 || age <= maxAge:
 		return nil
 	case s.LastSuccess.Outcome == "":

@@ -1,0 +1,160 @@
+//go:build linux
+
+package command
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"strings"
+	"syscall"
+	"testing"
+	"time"
+
+	"github.com/jackc/pgx/v5"
+
+	"github.com/locker/locker"
+	"github.com/locker/locker/internal/servertest"
+)
+
+func TestPeriodLengths(t *testing.T) {
+	type length struct {
+		every  time.Duration
+		months int
+	}
+	for want, spellings := range map[length][]string{
+		{time.Second, 0}:      {"1s", "1", "second"},
+		{time.Minute, 0}:      {"1m", "60", "1 minute"},
+		{90 * time.Minute, 0}: {"1h30m", "1H30M", "90 mins"},
+		{day, 0}:              {"day", "daily", "@daily", "1d", "1D", "24H", " Day "},
+		{14 * day, 0}:         {"2w", "2 weeks", "14d"},
+		{0, 1}:                {"month", "monthly", "1mo"},
+		{0, 3}:                {"quarter", "3 months"},
+	} {
+		for _, text := range spellings {
+			if got, err := parseLength(text); err != nil || (length{got.Every, got.Months}) != want {
+				t.Errorf("%q: got %v and %d months, %v; want %v", text, got.Every, got.Months, err, want)
+			}
+		}
+	}
+	for text, want := range map[string]string{"1M": "minutes or months", "0w": "write hour", "0": "at least", "-1d": "at least", "": "write hour", "999y": ""} {
+		spec, err := parseLength(text)
+		if err == nil {
+			_, err = spec.PeriodAt(time.Now())
+		}
+		if err == nil || !strings.Contains(err.Error(), want) {
+			t.Errorf("%q: got %v, want an error with %q", text, err, want)
+		}
+	}
+}
+
+func TestZoneNames(t *testing.T) {
+	for _, name := range []string{"UTC", "Europe/Berlin", "America/New_York", "US/Eastern", "America/Port-au-Prince", "Etc/GMT+2", "CET"} {
+		if zone, err := parseZone(strings.ToLower(name)); err != nil || zone.String() != name {
+			t.Errorf("%q in lower case: got %v, %v", name, zone, err)
+		}
+	}
+	for _, name := range []string{"UTC+2", "gmt-5", "+02:00"} {
+		if _, err := parseZone(name); err == nil || !strings.Contains(err.Error(), "ambiguous") {
+			t.Errorf("%q: got %v, want an error that names the ambiguity", name, err)
+		}
+	}
+}
+
+func TestPeriodFlags(t *testing.T) {
+	t.Parallel()
+	j := newRecorded(t)
+	j.prints(`locker run --key m --once-per month --period-offset -2d --period 2020-02 printenv LOCKER_PERIOD`, 0, "2020-02-01T00:00:00Z\n")
+	j.prints(`locker run --key d --once-per day --time-zone america/santiago --period 2020-09-06 printenv LOCKER_PERIOD`, 0, "2020-09-06T01:00:00-03:00\n")
+	j.prints(`locker run --key k --period v9 --keep-checkpoint locker checkpoint 7`, 0, "")
+	j.prints(`locker run --key k --period v10 --keep-checkpoint -c 'echo $LOCKER_RESUME; exit 1'`, 1, "7\n")
+	j.prints(`locker run --key k --period v11 --recover 'echo $LOCKER_PREVIOUS_PERIOD' -c 'echo "[$LOCKER_RESUME]"'`, 0, "v10\n[]\n")
+	j.prints(`locker run --key plain --recover --force true`, 0, "") // an older flag takes a newer one as its value
+	j.start(`locker run --once-per day true`).ends(0, "without --key")
+	for flags, want := range map[string]string{
+		"--force":                              "requires --once-per or --period",
+		"--period-offset 1h":                   "requires --once-per",
+		"--once-per day --period-offset 1d":    "shorter than the period",
+		"--once-per day --period yesterday":    "2026-12-24",
+		"--period=":                            "is empty",
+		"--period --force":                     "has no value",
+		"--once-per day --force=":              "true or false",
+		"--once-per day --done-exit-code 1000": "between 0 and 255",
+	} {
+		j.start("locker run --key k "+flags+" -- true").ends(exitUsage, want)
+	}
+}
+
+func TestSkipOnAnotherLocalDayWarns(t *testing.T) {
+	t.Parallel()
+	j := newRecorded(t)
+	j.writeSuccess(time.Date(2020, 1, 2, 0, 0, 0, 0, time.UTC)) // on 1 January in the host's zone
+	const line = "TZ=America/New_York locker run --key k --once-per 1d --period 2020-01-02T23:30:00Z -E 0 "
+	j.start(line+"false").ends(0, "set the zone")
+	j.prints(line+"--time-zone UTC false 2>&1", 0, "")
+}
+
+func TestRecordFromTheFuture(t *testing.T) {
+	t.Parallel()
+	j := newRecorded(t)
+	j.writeSuccess(time.Now().UTC().Truncate(day).AddDate(1, 0, 0))
+	j.start(`locker run --key k --once-per day -E 0 true`).ends(exitUsage, "correct the clock")
+	j.start(`locker status k --max-age 26h`).ends(exitNo, "--force")
+	j.start(`locker status k`).ends(0, "from the future")
+	j.prints(`locker run --key k --once-per day --force echo ran`, 0, "ran\n")
+	j.start(`locker status k --max-age 26h`).ends(0, "succeeded")
+}
+
+func TestSilentSkipBehindADeadHolderWarns(t *testing.T) {
+	t.Parallel()
+	j := newRecorded(t)
+	const line = `locker run --key k --ttl 1m --no-wait --once-per 100000d -E 0 true 2>&1`
+	holder := hold(t, j.locks, "--key", "k", "--ttl", "1m")
+	j.prints(line, 0, "")
+	signalTo(t, holder.Process.Pid, syscall.SIGKILL)
+	eventually(t, "the skip warns", func() bool { return strings.Contains(j.start(line).output(), "a holder that has died") })
+}
+
+func TestSecondRoleIsToldItsGrant(t *testing.T) {
+	t.Parallel()
+	server := servertest.Postgres(t, servertest.PostgresOptions{Private: true})
+	admin, err := pgx.Connect(t.Context(), server.URL)
+	servertest.Must(t, err)
+	defer admin.Close(context.WithoutCancel(t.Context()))
+	execute := func(sql string) {
+		t.Helper()
+		_, err := admin.Exec(t.Context(), sql)
+		servertest.Must(t, err)
+	}
+	execute("CREATE ROLE billing LOGIN; CREATE ROLE shop LOGIN; GRANT CREATE ON SCHEMA public TO billing, shop")
+	for _, scheme := range []string{"postgres", "postgres+table"} {
+		runAs := func(role string) *started {
+			return run(t, "/unused", "run", "--url", scheme+"://"+role+"@"+server.Addr+"/postgres?sslmode=disable", "--key", role, "--record", "true")
+		}
+		runAs("billing").ends(0, "")
+		if scheme == "postgres+table" {
+			execute("GRANT ALL ON locker_leases TO shop")
+		}
+		refused := runAs("shop")
+		refused.ends(exitUsage, "GRANT")
+		_, grant, _ := strings.Cut(refused.output(), "GRANT")
+		grant, _, _ = strings.Cut(grant, "<")
+		execute("GRANT" + grant + "shop")
+		runAs("shop").ends(0, "")
+	}
+}
+
+// writeSuccess stores the record of a daily job that last succeeded at the start of a UTC day.
+func (j recorded) writeSuccess(start time.Time) {
+	j.Helper()
+	l, err := locker.OpenLocker(j.Context(), "file://"+j.locks, locker.Config{})
+	servertest.Must(j, err)
+	defer l.Close()
+	store, err := recordStore(l)
+	servertest.Must(j, err)
+	value := fmt.Sprintf(`{"version":1,"last":%[1]s,"last_success":%[1]s,"newest_period":%[2]q,"succeeded_period":%[2]q}`+"\n",
+		fmt.Sprintf(`{"outcome":"succeeded","token":1,"holder":"a","period":%[1]q,"started":%[1]q,"ended":%[1]q}`, start.Format(time.RFC3339)),
+		start.Format(time.RFC3339))
+	_, err = store.ClaimRecord(j.Context(), "k", 1)
+	servertest.Must(j, errors.Join(err, store.WriteRecord(j.Context(), locker.Record{Key: "k", Token: 1, Value: []byte(value)})))
+}

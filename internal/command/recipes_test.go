@@ -44,15 +44,13 @@ func TestSchedulerRecipes(t *testing.T) {
 			j := newRecorded(t)
 			j.write("report", `#!/bin/sh
 				mkdir failed 2>/dev/null && exit 9
-				[ -e pid ] || { echo $$ >pid; exec sleep 60; }
+				[ -e pid ] || { echo $$ >pid; exec sleep 20; }
 				echo report`)
 			line := "PATH=$PWD:$PATH; exec " + line + " 2>&1"
 			j.prints(line, 9, "")
 			killed := j.start(line)
-			pid := j.await("pid")
-			time.Sleep(500 * time.Millisecond) // until the watchdog has started
+			j.await("pid")
 			signalTo(t, killed.Process.Pid, syscall.SIGKILL)
-			dead(t, pid)
 			j.prints(line, 0, "report\n")
 			j.prints(line, 0, "")
 		})

@@ -43,7 +43,7 @@ func (o *recordOptions) recordFlags() []cli.Flag {
 		},
 		&cli.StringFlag{
 			Name: "time-zone", Value: "UTC",
-			Usage: "the `ZONE` of the periods and the schedule, such as Asia/Tokyo",
+			Usage: "the schedule's time `ZONE`, such as Asia/Tokyo",
 		},
 		&durationFlag{
 			Name:  "period-offset",

@@ -59,10 +59,10 @@ func (b *Backend) reviewMembers(ctx context.Context) (locker.Finding, error) {
 	}
 	if voters < 3 {
 		return warning("the cluster has fewer than 3 voting members, so locks cannot be renewed " +
-			"while one is down; run 3 or 5"), nil
+			"while one is down, although job records survive a crash; run 3 or 5"), nil
 	}
 	return locker.Finding{
-		Message: fmt.Sprintf("locks and tokens survive the loss of %d of %d voting members", (voters-1)/2, voters),
+		Message: fmt.Sprintf("locks, tokens and job records survive a crash, and the loss of %d of %d voting members", (voters-1)/2, voters),
 	}, nil
 }
 

@@ -156,3 +156,10 @@ func TestRecordInOpenTransaction(t *testing.T) {
 	wantRecord(t, l, next)
 	release(t, l, lease)
 }
+
+func TestReviewSaysWhetherRecordsSurvive(t *testing.T) {
+	t.Parallel()
+	server := start(t, "-c", "fsync=on", "-c", "synchronous_commit=on")
+	wantFinding(t, open(t, server.URL), "persistence", locker.SeverityOK)
+	wantFinding(t, open(t, server.URL+"&synchronous_commit=off"), "persistence", locker.SeverityWarning)
+}

@@ -33,10 +33,10 @@ func (b *Backend) review(ctx context.Context) ([]locker.Finding, error) {
 	if err != nil {
 		return nil, err
 	}
-	var canWait bool
+	var canWait, durable bool
 	var standbys, guards int64
 	var schemas string
-	if err := control.Send(query.Review).Scan(ctx, &canWait, &standbys, &guards, &schemas); err != nil {
+	if err := control.Send(query.Review).Scan(ctx, &canWait, &durable, &standbys, &guards, &schemas); err != nil {
 		return nil, err
 	}
 	pooler := "no connection pooler detected"
@@ -57,6 +57,8 @@ func (b *Backend) review(ctx context.Context) ([]locker.Finding, error) {
 				"writers that use different tables do not fence each other"),
 		finding("replicas", standbys == 0, "no standby is connected",
 			"locks are not replicated: a failover frees them, and the old primary grants them until it is stopped"),
+		finding("persistence", durable, "job records survive a crash",
+			"a crash or power loss can lose the latest job records: set fsync and synchronous_commit to on"),
 	}, nil
 }
 

@@ -26,10 +26,10 @@ func (s *store) review(ctx context.Context) ([]locker.Finding, error) {
 			report(free)
 		}
 	}
-	persistence := locker.Finding{Topic: "persistence", Message: "locks survive a crash"}
+	persistence := locker.Finding{Topic: "persistence", Message: "locks and job records survive a crash"}
 	if server.unsynced() {
 		persistence.Severity = locker.SeverityWarning
-		persistence.Message = "a crash or power loss can free locks: set " + s.sql.durability
+		persistence.Message = "a crash or power loss can free locks and lose the latest job records: set " + s.sql.durability
 	} else if !server.durable() {
 		persistence.Message = "unknown: the server does not report " + s.sql.durability
 	}

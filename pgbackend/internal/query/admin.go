@@ -82,9 +82,10 @@ func TerminateHolder(k Key, token uint64, pid int) string {
 	return terminate(int64(pid), 2, int64(k.Marker)<<32|int64(token&(markerSpan-1)))
 }
 
-// Review returns whether the role may use PL/pgSQL, the number of standbys, and the number and
-// names of the schemas that have a guard table.
+// Review returns whether the role may use PL/pgSQL, whether commits are durable, the number of
+// standbys, and the number and names of the schemas that have a guard table.
 const Review = `SELECT (SELECT has_language_privilege(oid, 'USAGE') FROM pg_language WHERE lanname = 'plpgsql'),
+	current_setting('fsync') = 'on' AND current_setting('synchronous_commit') <> 'off',
 	(SELECT count(*) FROM pg_stat_replication),
 	count(*), string_agg(relnamespace::regnamespace::text, ', ' ORDER BY oid)
 	FROM pg_class WHERE relname = 'locker_guards' AND relkind IN ('r', 'p')`

@@ -118,17 +118,21 @@ func (Report) eviction(s Server) (locker.Severity, string) {
 }
 
 func (r Report) persistence(s Server) (locker.Severity, string) {
+	loss, survivors := "free held locks and lose job records", "locks and job records"
+	if r.examiner.Redlock {
+		loss, survivors = "free held locks", "locks"
+	}
 	switch appendOnly := s.info.Field("aof_enabled"); {
 	case r.examiner.Redlock && !r.examiner.Durable:
 		return locker.SeverityOK, "not required: a server that restarts is quarantined"
 	case appendOnly == "0":
-		return locker.SeverityWarning, "appendonly is no, so a restart can free held locks"
+		return locker.SeverityWarning, "appendonly is no, so a restart can " + loss
 	case appendOnly == "" || s.fsync == "":
-		return locker.SeverityWarning, "appendfsync is unknown; unless it is always, a crash can free held locks"
+		return locker.SeverityWarning, "appendfsync is unknown; unless it is always, a crash can " + loss
 	case s.fsync != "always":
-		return locker.SeverityWarning, "appendfsync is " + s.fsync + ", so a crash can free held locks; always prevents that"
+		return locker.SeverityWarning, "appendfsync is " + s.fsync + ", so a crash can " + loss + "; always prevents that"
 	}
-	return locker.SeverityOK, "appendonly is yes and appendfsync is always"
+	return locker.SeverityOK, "appendonly is yes and appendfsync is always, so " + survivors + " survive a crash"
 }
 
 func (r Report) replicas(s Server) (locker.Severity, string) {

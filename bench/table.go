@@ -157,13 +157,16 @@ func (c statements) lock(ctx context.Context, key string) (held, error) {
 	}
 }
 
+// unlock repeats the release, which skips the row while a losing grant has it locked.
 func (c statements) unlock(ctx context.Context, key, version, id string, token int64) error {
-	result, err := c.db.ExecContext(ctx, c.release, rand.Text(), id, []byte{}, token, 0, []byte(key), version)
-	if err != nil {
-		return err
-	}
-	if rows, err := result.RowsAffected(); err != nil || rows == 1 {
-		return err
+	for start := time.Now(); time.Since(start) < c.ttl; {
+		result, err := c.db.ExecContext(ctx, c.release, rand.Text(), id, []byte{}, token, 0, []byte(key), version)
+		if err != nil {
+			return err
+		}
+		if rows, err := result.RowsAffected(); err != nil || rows == 1 {
+			return err
+		}
 	}
 	return errors.New("the release changed no row")
 }

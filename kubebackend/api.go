@@ -34,7 +34,7 @@ type api struct {
 func newAPI(client *http.Client, server string) *api {
 	return &api{
 		client: client, server: server, limiter: casbackend.NewLimiter(gracePeriod, nil),
-		conns: connections{client: client, ping: server + "/livez/ping"},
+		conns: connections{client: client, ping: server + "/version"},
 	}
 }
 

@@ -22,6 +22,8 @@ const (
 	moveInterval = 2 * time.Second
 	// moveTimeout limits how long a move holds back other requests.
 	moveTimeout = 500 * time.Millisecond
+	// pingWait lets a server reply to a ping, because it logs an error for a canceled request.
+	pingWait = 50 * time.Millisecond
 )
 
 // connections follows the connections that an HTTP client uses.
@@ -131,31 +133,28 @@ func isShared(conn net.Conn) bool {
 // next returns the connection that the next request will use, and opens it if necessary. It returns nil
 // if that fails.
 func (c *connections) next(ctx context.Context) net.Conn {
-	ctx, cancel := context.WithCancel(ctx)
-	defer cancel()
 	ctx, used := c.track(ctx)
-	c.sendPing(httptrace.WithClientTrace(ctx, &httptrace.ClientTrace{WroteHeaders: cancel}), false)
+	c.sendPing(ctx, false)
 	return used()
 }
 
 // retire sends a last request on the HTTP/2 connection. The transport then starts no more requests on it,
 // and closes it when those in flight have ended.
-func (c *connections) retire(ctx context.Context) {
-	ctx, cancel := context.WithCancel(ctx)
-	defer cancel()
-	c.sendPing(httptrace.WithClientTrace(ctx, &httptrace.ClientTrace{WroteHeaders: cancel}), true)
-}
+func (c *connections) retire(ctx context.Context) { c.sendPing(ctx, true) }
 
 // sendPing sends a request whose result does not matter.
 func (c *connections) sendPing(ctx context.Context, last bool) {
-	req, err := http.NewRequestWithContext(ctx, http.MethodGet, c.ping, nil)
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	trace := &httptrace.ClientTrace{WroteHeaders: func() { time.AfterFunc(pingWait, cancel) }}
+	req, err := http.NewRequestWithContext(httptrace.WithClientTrace(ctx, trace), http.MethodGet, c.ping, nil)
 	if err != nil {
 		return
 	}
 	req.Header.Set("User-Agent", manager)
 	req.Close = last
 	if resp, err := c.client.Do(req); err == nil {
-		_ = resp.Body.Close()
+		_, _ = readBody(resp)
 	}
 }
 

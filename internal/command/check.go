@@ -106,13 +106,18 @@ func check(ctx context.Context, t target, h conformance.Harness, r *report) erro
 	_ = r.review(reviewCtx, admin) // a failure is reported as a finding
 
 	used := new(usedKeys)
+	finished, stopRemoving := used.removeAsChecksEnd(ctx, admin)
 	stopProgress := r.showProgress()
 	failure := conformance.Check(ctx, harness(h, t, admin, used), func(result conformance.Result) {
 		if ctx.Err() == nil { // an interrupted check proves nothing
 			r.add(result)
 		}
+		if ctx.Err() == nil && t.isCostly() {
+			finished(result.Row)
+		}
 	})
-	cleanupErr := used.remove(ctx, admin)
+	stopRemoving()
+	cleanupErr := used.remove(ctx, admin, "")
 	stopProgress()
 	if err := interruptedBy(ctx); err != nil {
 		return err

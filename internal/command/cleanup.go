@@ -4,10 +4,12 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"strings"
 	"sync"
 	"time"
 
 	"github.com/locker/locker"
+	"github.com/locker/locker/conformance"
 )
 
 // usedKeys is the set of keys that the conformance suite has requested.
@@ -57,9 +59,27 @@ type forgetter interface {
 	Forget(ctx context.Context, key string) error
 }
 
-// remove deletes what the suite has left, even if ctx is canceled. It gives up after an outage, and
+// removeAsChecksEnd removes the keys of each finished check in the background, so that the server never
+// has many at once. What it cannot remove is left for the last call of remove.
+func (u *usedKeys) removeAsChecksEnd(ctx context.Context, admin locker.Locker) (finished func(check string), stop func()) {
+	checks := make(chan string, conformance.Count())
+	var remover sync.WaitGroup
+	remover.Go(func() {
+		for check := range checks {
+			if u.remove(ctx, admin, "conformance/"+check+"/") != nil {
+				return
+			}
+		}
+	})
+	return func(check string) { checks <- check }, func() {
+		close(checks)
+		remover.Wait()
+	}
+}
+
+// remove deletes the keys with the prefix, even if ctx is canceled. It gives up after an outage, and
 // returns the first error.
-func (u *usedKeys) remove(ctx context.Context, admin locker.Locker) error {
+func (u *usedKeys) remove(ctx context.Context, admin locker.Locker, prefix string) error {
 	breaker, ok := locker.As[locker.Breaker](admin)
 	if !ok {
 		return nil
@@ -71,13 +91,18 @@ func (u *usedKeys) remove(ctx context.Context, admin locker.Locker) error {
 	var removals sync.WaitGroup
 	slots := make(chan struct{}, parallelRemovals)
 	for key := range u.set.Range {
+		if !strings.HasPrefix(key.(string), prefix) {
+			continue
+		}
 		slots <- struct{}{}
 		removals.Go(func() {
 			defer func() { <-slots }()
 			err := removeKey(ctx, admin, breaker, key.(string))
-			if err != nil {
-				failed.Do(func() { first = err })
+			if err == nil {
+				u.set.Delete(key)
+				return
 			}
+			failed.Do(func() { first = err })
 			if isOutage(err) || errors.Is(err, context.DeadlineExceeded) {
 				giveUp()
 			}

@@ -36,11 +36,11 @@ func TestCheckOnKubernetes(t *testing.T) {
 	most := 0
 	servertest.RunCheck(t, check.Cmd, func() bool {
 		most = max(most, leases())
-		return most > 50
+		return most > 30
 	})
 	t.Logf("the namespace had up to %d Leases", most)
-	if left := leases(); left > servertest.CheckStragglers() || most > 1000 {
-		t.Errorf("check created %d Leases and left %d", most, left)
+	if left := leases(); left > servertest.CheckStragglers() || most > 500 {
+		t.Errorf("check had %d Leases at once, and left %d", most, left)
 	}
 }
 

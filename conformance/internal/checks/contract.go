@@ -374,7 +374,7 @@ func neighboursSurvive(t *trial) {
 	l, net := t.open()
 	observer, _ := t.open()
 	const delay = 50 * time.Millisecond
-	neighbours := make([]locker.Lease, 200)
+	neighbours := make([]locker.Lease, t.many(200))
 	t.parallel(len(neighbours), func(i int) {
 		neighbours[i] = t.acquire(l, t.key(fmt.Sprint(i)), ttl(long))
 	})

@@ -118,7 +118,7 @@ func lateByAMoment(t *trial) {
 		func(lease locker.Lease) error { _, err := l.Extend(t.ctx, lease); return err },
 	}
 	net.Delay(way, way)
-	t.parallel(48, func(i int) {
+	t.parallel(t.many(48), func(i int) {
 		old := t.acquire(l, t.key(strconv.Itoa(i)), ttl(brief), noExtend)
 		waiting := t.request(old.Key, ttl(long))
 		granted := make(chan locker.Lease, 1)

@@ -1,6 +1,7 @@
 package command
 
 import (
+	"cmp"
 	"errors"
 	"regexp"
 	"slices"
@@ -12,7 +13,7 @@ import (
 	jobs "github.com/locker/locker/job"
 )
 
-// periodUnits maps the words that --once-per accepts to one period of that unit.
+// periodUnits maps the words that --once-per accepts to a Job whose period is one such unit.
 var periodUnits = map[string]jobs.Job{
 	"second": {Every: time.Second}, "sec": {Every: time.Second},
 	"minute": {Every: time.Minute}, "min": {Every: time.Minute},
@@ -37,11 +38,9 @@ func parseLength(text string) (jobs.Job, error) {
 	}
 	text = strings.ToLower(text)
 	if m := countedUnit.FindStringSubmatch(text); m != nil {
-		count, err := strconv.Atoi(m[1])
-		if err != nil {
-			count = 1
-		}
-		if unit, ok := periodUnits[m[2]]; ok && count > 0 {
+		digits, word := m[1], m[2]
+		count, _ := strconv.Atoi(cmp.Or(digits, "1")) // the pattern admits only small numbers
+		if unit, ok := periodUnits[word]; ok && count > 0 {
 			return jobs.Job{Every: time.Duration(count) * unit.Every, Months: count * unit.Months}, nil
 		}
 	}
@@ -73,7 +72,7 @@ func parseZone(name string) (*time.Location, error) {
 
 var zoneWord = regexp.MustCompile(`[a-z]+`)
 
-// capitalizeZone spells a name as nearly all in the zone database are.
+// capitalizeZone capitalizes each word of a name, as the zone database does for nearly all.
 func capitalizeZone(name string) string {
 	return zoneWord.ReplaceAllStringFunc(strings.ToLower(name), func(word string) string {
 		switch {
@@ -92,11 +91,13 @@ func parsePeriodTime(text string, zone *time.Location) (time.Time, error) {
 		return t, nil
 	}
 	for _, layout := range []string{"2006-01-02T15:04", "2006-01-02 15:04", time.DateOnly, "2006-01", "2006"} {
-		t, err := time.ParseInLocation(layout, text, zone)
+		clock, err := time.Parse(layout, text)
 		if err != nil {
 			continue
 		}
-		if t.Format(layout) < text { // the clocks skipped that time, and t is before they changed
+		t := time.Date(clock.Year(), clock.Month(), clock.Day(), clock.Hour(), clock.Minute(), 0, 0, zone)
+		// If the zone's clocks skipped that time, t can show an earlier one. Use the moment of the change.
+		if t.Format(time.DateTime) < clock.Format(time.DateTime) {
 			_, t = t.ZoneBounds()
 		}
 		return t, nil

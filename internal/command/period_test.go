@@ -61,6 +61,20 @@ func TestZoneNames(t *testing.T) {
 	}
 }
 
+func TestPeriodTimes(t *testing.T) {
+	for _, tc := range []struct{ zone, text, want string }{
+		{"UTC", "2020-12-24T6:00", "2020-12-24T06:00:00Z"},
+		{"Europe/Berlin", "2020-12-24 6:00", "2020-12-24T06:00:00+01:00"},
+		{"America/New_York", "2020-03-08T2:30", "2020-03-08T03:00:00-04:00"}, // the clocks skipped it
+	} {
+		zone, err := parseZone(tc.zone)
+		servertest.Must(t, err)
+		if got, err := parsePeriodTime(tc.text, zone); err != nil || got.Format(time.RFC3339) != tc.want {
+			t.Errorf("%q in %s: got %v, %v; want %s", tc.text, tc.zone, got, err, tc.want)
+		}
+	}
+}
+
 func TestPeriodFlags(t *testing.T) {
 	t.Parallel()
 	j := newRecorded(t)

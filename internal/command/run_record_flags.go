@@ -87,8 +87,8 @@ func (o *runOptions) parseRecord(line *commandLine) error {
 	return cmp.Or(err, line.checkSwitch("record"), line.checkSwitch("keep-checkpoint"), line.checkSwitch("force"))
 }
 
-// parsePeriods returns a Job with the fields that select the period. It is the one in which locker was
-// started, however long it then waits.
+// parsePeriods returns a Job with the fields that select the period. Without --period, a run belongs to
+// the period in which locker was started, however long it then waits.
 func parsePeriods(cmd *cli.Command) (spec jobs.Job, err error) {
 	for _, name := range []string{"time-zone", "period-offset"} {
 		if cmd.IsSet(name) && !cmd.IsSet("once-per") {

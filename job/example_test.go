@@ -44,7 +44,9 @@ func ExampleJob_Do() {
 	}
 
 	j := job.Job{
-		Key: "import",
+		Key:      "import",
+		Every:    24 * time.Hour,
+		Location: time.UTC,
 		Recover: func(ctx context.Context, run *job.Run) error {
 			return deleteTemporaryFiles(ctx, run.Previous.ID)
 		},
@@ -61,6 +63,7 @@ func ExampleJob_Do() {
 			return nil
 		},
 	}
+	j.At = time.Now() // both calls are for one day, even at midnight
 	err := j.Do(ctx, client)
 	fmt.Println(err)
 

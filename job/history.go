@@ -37,17 +37,21 @@ func (p *periods) admit(period, length string) error {
 	if period == "" || p.NewestPeriod == "" {
 		return nil
 	}
-	older := comparePeriods(period, p.NewestPeriod) < 0
-	reached := p.SucceededPeriod != "" && comparePeriods(period, p.SucceededPeriod) <= 0
+	current := comparePeriods(period, p.NewestPeriod) >= 0
+	afterLastSuccess := p.SucceededPeriod == "" || comparePeriods(period, p.SucceededPeriod) > 0
 	switch {
-	case !older && !reached:
+	case current && afterLastSuccess:
 		return nil
-	case p.lengthDiffers(length): // a week has the name of its Monday
+	case p.lengthDiffers(length): // equal names prove nothing: a week has the name of its Monday
 		return skipError{ErrSuperseded, fmt.Sprintf("%s is not newer than %s, which began when a period was %s long", period, p.NewestPeriod, p.Length)}
-	case slices.ContainsFunc(p.successes(), samePeriod(period)):
+	case p.hasSucceeded(period):
 		return skipError{ErrSucceeded, period + " has succeeded"}
 	}
 	return skipError{ErrSuperseded, fmt.Sprintf("no success of %s is on record, and %s has begun", period, p.NewestPeriod)}
+}
+
+func (p *periods) hasSucceeded(period string) bool {
+	return slices.ContainsFunc(p.successes(), samePeriod(period))
 }
 
 func (p *periods) lengthDiffers(length string) bool {
@@ -60,7 +64,8 @@ func samePeriod(a string) func(string) bool {
 
 // successes returns a copy of the periods that are known to have succeeded, oldest first.
 func (p *periods) successes() []string {
-	if len(p.Succeeded) == 0 && p.SucceededPeriod != "" && p.Length == "" {
+	fromEarlierRelease := len(p.Succeeded) == 0 && p.Length == ""
+	if fromEarlierRelease && p.SucceededPeriod != "" {
 		return []string{p.SucceededPeriod}
 	}
 	return slices.Clone(p.Succeeded)
@@ -85,18 +90,22 @@ func (p *periods) begin(period, length string) {
 func (p *periods) succeed(period string) {
 	p.Succeeded = p.successes()
 	i, _ := slices.BinarySearchFunc(p.Succeeded, period, comparePeriods)
-	p.Succeeded = slices.Insert(p.Succeeded, i, period)
-	size := 0
-	for _, name := range p.Succeeded {
-		size += len(name) + len(`"",`)
-	}
-	for size > maxHistory {
-		size -= len(p.Succeeded[0]) + len(`"",`)
-		p.Succeeded = p.Succeeded[1:]
-	}
+	p.Succeeded = trimHistory(slices.Insert(p.Succeeded, i, period))
 	if p.SucceededPeriod == "" || comparePeriods(period, p.SucceededPeriod) > 0 {
 		p.SucceededPeriod = period
 	}
+}
+
+// trimHistory returns as many of the last names as fit into maxHistory.
+func trimHistory(names []string) []string {
+	size := 0
+	for i, name := range slices.Backward(names) {
+		size += len(name) + len(`"",`)
+		if size > maxHistory {
+			return names[i+1:]
+		}
+	}
+	return names
 }
 
 // forget makes it as if the periods that match had never begun.
@@ -113,7 +122,7 @@ func (p *periods) forget(match func(period string) bool) {
 	}
 }
 
-// futureRun returns an error that matches ErrFuture if one of the runs began after now.
+// futureRun returns an error that matches ErrFuture if one of the runs began well after now.
 func futureRun(now time.Time, runs ...Attempt) error {
 	for _, a := range runs {
 		if a.Started.After(now.Add(clockTolerance)) {
@@ -126,7 +135,8 @@ func futureRun(now time.Time, runs ...Attempt) error {
 
 const futureRemedy = "correct the clock that is wrong, and then force one run (Job.Force, or locker run --force)"
 
-// isFuture reports whether a period is named after a time that has not come. Offset is that of the job.
+// isFuture reports whether a period is named after a time that has not come. A negative offset lets a
+// period begin that much earlier than its name says.
 func isFuture(period string, now time.Time, offset time.Duration) bool {
 	start, err := time.Parse(time.RFC3339, period)
 	return err == nil && start.Add(min(offset, 0)).After(now.Add(clockTolerance))

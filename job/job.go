@@ -65,7 +65,8 @@ type Job struct {
 	// is slightly off selects the wrong period. With -time.Hour, a day begins at 23:00 on the day
 	// before, which suits a job at midnight. With time.Hour it ends at 01:00, for a job at 23:59.
 	Offset time.Duration
-	// At, if not zero, replaces the time of the call for Every and Months.
+	// At, if not zero, replaces the time of the call for Every and Months. Offset applies to it too, so
+	// to backfill a day, pass its noon and not its midnight.
 	At time.Time
 	// Force runs the work even if its period has succeeded or a newer one has begun, for example to
 	// backfill. Newer periods stay as they are. The period counts as unfinished until this run succeeds.

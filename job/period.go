@@ -23,8 +23,11 @@ func (j Job) PeriodAt(now time.Time) (string, error) {
 	if j.length() == "" {
 		return j.Period, nil
 	}
-	return j.start(now).Format(time.RFC3339Nano), nil
+	return j.periodName(now), nil
 }
+
+// periodName is PeriodAt for a valid job with Every or Months.
+func (j Job) periodName(t time.Time) string { return j.start(t).Format(time.RFC3339Nano) }
 
 func (j Job) validatePeriod() error {
 	switch {
@@ -69,31 +72,6 @@ func (j Job) start(t time.Time) time.Time {
 	month := 12*t.Year() + int(t.Month()-time.January)
 	month -= month % j.Months
 	return onClock(time.Date(month/12, time.January+time.Month(month%12), 1, 0, 0, 0, 0, time.UTC), t.Location())
-}
-
-// nearBoundary is how close to a boundary a call must be to count as scheduled at it. It is less than
-// a minute, so that a job that is retried every minute does not count.
-const nearBoundary = 45 * time.Second
-
-// doubt returns why the caller probably meant another period than that of a run which began at
-// succeeded, or "" if there is no such reason.
-func (j Job) doubt(succeeded time.Time) string {
-	if j.shortest() < 10*nearBoundary || !j.start(succeeded).Equal(j.start(j.At)) {
-		return ""
-	}
-	local := j
-	local.Location = time.Local
-	if j.Location == nil && j.shortest() >= 24*time.Hour && local.start(succeeded).Before(local.start(j.At)) {
-		return "the job was skipped, although a new period has begun in this host's time zone; " +
-			"periods are in UTC unless you set the zone (Job.Location, or --time-zone)"
-	}
-	ranAtStart := j.start(succeeded.Add(-nearBoundary)).Before(j.start(succeeded))
-	calledAtEnd := j.start(j.At.Add(nearBoundary)).After(j.start(j.At))
-	if ranAtStart && calledAtEnd {
-		return "the job was skipped, although its last run was almost a whole period ago; " +
-			"if it is scheduled at the boundary of two periods, move that (Job.Offset, or --period-offset)"
-	}
-	return ""
 }
 
 // periodStart rounds t down to a multiple of every on the clock of its time zone.

@@ -49,7 +49,7 @@ func (r *runner) run(ctx context.Context, lock *locker.Lock) error {
 	}
 	r.id = runID(lock.Token(), r.seq)
 	r.state.markVanished()
-	r.state.Recovering = false // that recovery has vanished too
+	r.state.Recovering = false // a recovery that is still on record has vanished
 	if skip := r.state.admit(r.period, r.job.length()); skip != nil && !r.job.Force {
 		return r.skip(ctx, skip)
 	}
@@ -94,7 +94,7 @@ func (r *runner) skip(ctx context.Context, reason error) error {
 		locklog.From(ctx).WarnContext(ctx, message, append([]any{"key", r.job.Key}, args...)...)
 	}
 	if errors.Is(reason, ErrSucceeded) {
-		if doubt := r.job.doubt(r.state.LastSuccess.Started); doubt != "" && r.state.LastSuccess.Period == r.period {
+		if doubt := r.state.doubt(r.job, time.Local); doubt != "" {
 			warn(doubt, "period", r.period)
 		}
 		r.skipped = true
@@ -124,7 +124,8 @@ func (r *runner) needsRecovery() bool {
 
 // recover runs Recover. The caller's next write records its success.
 func (r *runner) recover(ctx context.Context, attempt Attempt) error {
-	// Status recognizes a recovery by a newer token than the failed run's, unless they share a lock.
+	// Status takes a claim with a newer token than the failed run's for a recovery. Under the failed
+	// run's own lock there is no newer token, so the record has to say it.
 	if r.state.LastFailure.Token == attempt.Token {
 		r.state.Recovering = true
 		if err := r.write(ctx); err != nil {

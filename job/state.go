@@ -86,7 +86,8 @@ func decode(rec locker.Record) (state, error) {
 	return s, nil
 }
 
-// runID names the run that begins after seq writes under a token.
+// runID names the run that begins after seq writes under a token. The first has just the token, which
+// is all that an earlier release keeps of its name.
 func runID(token, seq uint64) string {
 	if seq == 0 {
 		return fmt.Sprint(token)
@@ -140,8 +141,9 @@ func (s *state) end(a Attempt, j Job) {
 		return
 	}
 	s.LastSuccess, s.Failures = a, 0
-	backfill := a.Period != "" && s.CheckpointPeriod != "" && comparePeriods(a.Period, s.CheckpointPeriod) < 0
-	if !j.KeepCheckpoint && !backfill {
+	// A backfill leaves the checkpoint of a newer period for that period's retry.
+	fromNewerPeriod := a.Period != "" && s.CheckpointPeriod != "" && comparePeriods(s.CheckpointPeriod, a.Period) > 0
+	if !j.KeepCheckpoint && !fromNewerPeriod {
 		s.checkpoint, s.CheckpointPeriod = nil, ""
 	}
 	if a.Period != "" {

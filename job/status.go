@@ -61,9 +61,9 @@ func (j Job) Status(ctx context.Context, client *locker.Client) (Status, error) 
 			continue
 		}
 		s.markVanished()
-		claimed := holding.Token == rec.Token
-		recovering := s.Recovering || rec.Token != s.LastFailure.Token && !s.Recovered
-		return s.status(claimed && recovering), nil
+		claimedByHolder := holding.Token == rec.Token
+		recoveringUnderNewLock := rec.Token != s.LastFailure.Token && !s.Recovered
+		return s.status(claimedByHolder && (s.Recovering || recoveringUnderNewLock)), nil
 	}
 }
 

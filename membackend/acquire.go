@@ -41,7 +41,7 @@ func (s *Store) enter(req locker.Request) (lease locker.Lease, queued *waiter, e
 	switch g := k.holder(req.ID); {
 	case s.down:
 		return lease, nil, locker.ErrUnavailable
-	case s.finished.Has(req.ID):
+	case s.finished.Has(req.ID), s.transferred.Has(req.ID):
 		return lease, nil, errors.New("this request was withdrawn")
 	case g != nil:
 		return g.lease, nil, nil

@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"context"
 	"fmt"
-	"time"
 
 	"github.com/locker/locker"
 )
@@ -28,8 +27,5 @@ func (s *Store) extend(lease locker.Lease) (locker.Lease, error) {
 	if g == nil {
 		return lease, locker.ErrLost
 	}
-	g.lease.Start, g.lease.TTL = time.Now(), lease.TTL
-	g.until = g.lease.Start.Add(lease.TTL)
-	g.expiry.Reset(lease.TTL)
-	return g.lease, nil
+	return g.renew(lease.TTL), nil
 }

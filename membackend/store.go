@@ -11,12 +11,13 @@ import (
 
 // Store is an in-memory lock server. Create one with [NewStore]. It is safe for concurrent use.
 type Store struct {
-	mu        sync.Mutex
-	lastToken uint64 // shared by all keys, so that a free key needs no state
-	keys      map[string]*key
-	records   map[string]locker.Record
-	finished  backend.Finished
-	down      bool // see SetAvailable
+	mu          sync.Mutex
+	lastToken   uint64 // shared by all keys, so that a free key needs no state
+	keys        map[string]*key
+	records     map[string]locker.Record
+	finished    backend.Finished
+	transferred backend.Finished // requests whose lease has gone to another
+	down        bool             // see SetAvailable
 }
 
 // key is the state of a held key. A free key has no waiters, and is not in Store.keys.

@@ -75,7 +75,7 @@ func (j *journal) begin(client int, method, key, id string) *entry {
 	e := &entry{client: client, what: method, called: time.Now()}
 	k := j.record(key)
 	k.pending[e] = true
-	if method == methodRelease {
+	if method == methodRelease || method == methodTransfer {
 		delete(k.holders, id)
 	}
 	return e
@@ -96,6 +96,8 @@ func (j *journal) end(e *entry, key, id string, lease locker.Lease, err error) {
 		if previous := k.granted(holder{lease, e.client, e.shared}, e.at); k.violation != 0 {
 			j.violations = append(j.violations, violation{key, k.violation, previous, e.client})
 		}
+	case err == nil && e.what == methodTransfer:
+		k.holders[id], k.writerID, k.last = holder{lease: lease, client: e.client}, id, e.client
 	case err == nil && e.what == methodExtend:
 		if h, ok := k.holders[id]; ok && lease.Start.After(h.lease.Start) {
 			h.lease = lease
@@ -211,9 +213,10 @@ func (j *journal) wasDisturbed(client int) bool {
 }
 
 const (
-	methodAcquire = "Acquire"
-	methodExtend  = "Extend"
-	methodRelease = "Release"
+	methodAcquire  = "Acquire"
+	methodExtend   = "Extend"
+	methodRelease  = "Release"
+	methodTransfer = "Transfer"
 )
 
 // recorder is a Locker that writes its calls to a journal.
@@ -245,6 +248,17 @@ func (r *recorder) Release(ctx context.Context, lease locker.Lease) error {
 	err := r.Locker.Release(ctx, lease)
 	r.journal.end(e, lease.Key, lease.ID, lease, err)
 	return err
+}
+
+func (r *recorder) TransfersFor(t locker.Transferer) bool {
+	return t == r && faultnet.Transferer(r.Locker) != nil
+}
+
+func (r *recorder) Transfer(ctx context.Context, from locker.Lease, to locker.Request) (locker.Lease, error) {
+	e := r.journal.begin(r.client, methodTransfer, from.Key, from.ID)
+	lease, err := faultnet.Transferer(r.Locker).Transfer(ctx, from, to)
+	r.journal.end(e, from.Key, to.ID, lease, err)
+	return lease, err
 }
 
 func (r *recorder) Close() error {

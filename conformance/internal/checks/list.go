@@ -31,6 +31,7 @@ func allChecks() []check {
 		outageChecks,
 		operatorChecks,
 		recordChecks,
+		transferChecks,
 		hygieneChecks,
 		loadChecks,
 		routineChecks,

@@ -65,6 +65,16 @@ var musts = map[string][]must{
 		{"MUST be false unless", "inspects in batches for anyone", "inspect"},
 		{"MUST return, in the same order", "tokens in the server's order", "inspect"},
 	},
+	"transfer.go": {
+		{"MUST be false unless", string(transfersForAnyone), "transfer"},
+		{"MUST have the same token", string(returnsAnotherToken), "transfer"},
+		{"MUST be atomic", string(releasesThenAcquires), "transfer"},
+		{"MUST be atomic", string(sharesTheLease), "transfer-once"},
+		{"MUST change nothing", string(ignoresTheID), "transfer-once"},
+		{"MUST change nothing", string(revivesALease), "transfer-expiry"},
+		{"MUST return the new lease", string(refusesARepeat), "transfer-faults"},
+		{"MUST NOT affect the new lease", string(releasesByToken), "transfer-faults"},
+	},
 	"record.go": {
 		{"MUST be atomic", string(readsThenWrites), "record-atomic"},
 		{"MUST see every call", string(readsOwnCache), "record-fence"},
@@ -140,6 +150,9 @@ func plantedPairs(t *testing.T) map[string][]string {
 		bugs[p.check] = append(bugs[p.check], string(p.bug))
 	}
 	for _, p := range plantedRecordBugs {
+		bugs[p.check] = append(bugs[p.check], string(p.bug))
+	}
+	for _, p := range plantedTransferBugs {
 		bugs[p.check] = append(bugs[p.check], string(p.bug))
 	}
 	table := readFile(t, "../../storetest/storetest_test.go")

@@ -28,10 +28,7 @@ func (b *Backend) Acquire(ctx context.Context, req locker.Request) (held locker.
 		if err := b.acquire(ctx, r, req.NoWait); err != nil {
 			return err
 		}
-		held = locker.Lease{
-			Key: r.Key, ID: r.ID, Holder: r.Holder, State: r,
-			Token: uint64(r.ticket.Revision), TTL: r.lease.TTL, Start: r.lease.Start(),
-		}
+		held = r.granted()
 		return nil
 	})
 	return held, err
@@ -77,9 +74,8 @@ func (b *Backend) contend(ctx context.Context, r *request, noWait bool) error {
 	if err := b.conn.Mixed(); err != nil {
 		return err
 	}
-	ttl := max((r.TTL + time.Second - 1).Truncate(time.Second), b.minTTL)
 	if r.lease == nil {
-		l, err := b.leases.Get(ctx, ttl)
+		l, err := b.leases.Get(ctx, b.leaseTTL(r.TTL))
 		if err != nil {
 			return err
 		}
@@ -99,6 +95,11 @@ func (b *Backend) contend(ctx context.Context, r *request, noWait bool) error {
 		return err
 	}
 	return &locker.HeldError{Key: r.Key, Holder: pos.Holder.Holder}
+}
+
+// leaseTTL rounds a TTL up to one that etcd grants.
+func (b *Backend) leaseTTL(ttl time.Duration) time.Duration {
+	return max((ttl + time.Second - 1).Truncate(time.Second), b.minTTL)
 }
 
 // assign gives r a lease and the ticket that goes with it.

@@ -73,6 +73,14 @@ func (r *request) unlock() {
 	close(r.running.Swap(nil).done)
 }
 
+// granted returns the lease of a request that holds its lock.
+func (r *request) granted() locker.Lease {
+	return locker.Lease{
+		Key: r.Key, ID: r.ID, Holder: r.Holder, State: r,
+		Token: uint64(r.ticket.Revision), TTL: r.lease.TTL, Start: r.lease.Start(),
+	}
+}
+
 // giveUp interrupts a running Acquire, and makes later ones fail.
 func (r *request) giveUp() {
 	r.givenUp.Store(true)
@@ -156,6 +164,11 @@ func (t *requestTable) refuse(id string) { t.finished.Add(id) }
 // finish gives r its final state and drops it. The caller has locked r.
 func (t *requestTable) finish(r *request, final state) {
 	r.state = final
+	t.drop(r)
+}
+
+// drop forgets a request whose entry is gone or belongs to another.
+func (t *requestTable) drop(r *request) {
 	r.ended.Store(true)
 	t.mu.Lock()
 	defer t.mu.Unlock()

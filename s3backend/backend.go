@@ -119,6 +119,9 @@ func newBackend(ctx context.Context, client *s3.Client, bucket string, opts Opti
 // RefusesFor implements [locker.Refuser].
 func (b *Backend) RefusesFor(l locker.Locker) bool { return l == b }
 
+// TransfersFor implements [locker.Transferer].
+func (b *Backend) TransfersFor(t locker.Transferer) bool { return t == locker.Transferer(b) }
+
 // InspectsFor reports whether i is b, and not a type that embeds it. See [locker.BatchInspector].
 func (b *Backend) InspectsFor(i locker.Inspector) bool { return i == b }
 

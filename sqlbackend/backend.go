@@ -92,6 +92,9 @@ func open(ctx context.Context, s *store, dialect Dialect, opts Options) (*Backen
 // RefusesFor implements [locker.Refuser].
 func (b *Backend) RefusesFor(l locker.Locker) bool { return l == b }
 
+// TransfersFor implements [locker.Transferer].
+func (b *Backend) TransfersFor(t locker.Transferer) bool { return t == locker.Transferer(b) }
+
 // BatchLimit implements [locker.BatchExtender].
 func (b *Backend) BatchLimit(l locker.Locker) int {
 	if l != locker.Locker(b) {

@@ -8,6 +8,7 @@ import (
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+	clientv3 "go.etcd.io/etcd/client/v3"
 
 	"github.com/locker/locker/etcdbackend/internal/rpc"
 )
@@ -48,6 +49,14 @@ func (p *Pool) Revoke(ctx context.Context, l *Lease) error {
 
 // Discard revokes l in the background. If that fails, the lease expires.
 func (p *Pool) Discard(l *Lease) { p.discard(l, true) }
+
+// foreignPatience stands in for the TTL of another client's lease, and limits its time in the backlog.
+const foreignPatience = time.Minute
+
+// DiscardForeign is Discard for a lease that any client has granted, and that has no key any more.
+func (p *Pool) DiscardForeign(id clientv3.LeaseID) {
+	p.discard(&Lease{ID: id, TTL: foreignPatience}, false)
+}
 
 // discard adds l to the backlog. Even an empty lease is worth revoking: etcd expires only 1,000
 // leases a second, and those of dead holders would wait behind it.

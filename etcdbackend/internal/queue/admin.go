@@ -89,7 +89,7 @@ func (s *Store) Page(ctx context.Context, cursor string) (entries []Entry, next 
 func (s *Store) Break(ctx context.Context, e Entry) error {
 	notice := s.layout.notices(e.Owner) + e.ID
 	resp, copies, err := s.commit(ctx, s.conn.Writes, func(txn clientv3.Txn) clientv3.Txn {
-		return txn.If(e.exists()).
+		return txn.If(e.exists()...).
 			Then(clientv3.OpDelete(e.Key), clientv3.OpPut(notice, "", clientv3.WithLease(e.Lease))).
 			Else(clientv3.OpGet(notice))
 	})

@@ -120,12 +120,20 @@ func (e Entry) put() clientv3.Op {
 	return clientv3.OpPut(e.Key, string(value), clientv3.WithLease(e.Lease))
 }
 
-// exists is true for this very entry, and false for a later one with the same key.
-func (e Entry) exists() clientv3.Cmp {
-	return clientv3.Compare(clientv3.CreateRevision(e.Key), "=", e.Revision)
+// exists is true for this very entry. It is false for a later one with the same key, and once the
+// entry has moved to another lease.
+func (e Entry) exists() []clientv3.Cmp {
+	return []clientv3.Cmp{
+		clientv3.Compare(clientv3.CreateRevision(e.Key), "=", e.Revision),
+		clientv3.Compare(clientv3.LeaseValue(e.Key), "=", e.Lease),
+	}
 }
 
-// in reports whether a read of e.Key found this very entry.
+// in reports whether a read of e.Key found this very entry. A read of keys only may omit the lease.
 func (e Entry) in(kvs []*mvccpb.KeyValue) bool {
-	return len(kvs) == 1 && kvs[0].CreateRevision == e.Revision
+	if len(kvs) != 1 {
+		return false
+	}
+	moved := kvs[0].Lease != 0 && kvs[0].Lease != int64(e.Lease)
+	return kvs[0].CreateRevision == e.Revision && !moved
 }

@@ -125,8 +125,9 @@ func (s *Store) Join(ctx context.Context, t *Ticket, onlyIfFree bool) (Position,
 // Promote returns the position of a waiting ticket, or [ErrGone]. If the ticket is granted, Promote
 // also records the time in its entry. It is a write that reads all of the ticket's rivals.
 func (s *Store) Promote(ctx context.Context, t *Ticket) (Position, error) {
-	rivals, exists, put := s.layout.rivals(t.Entry), t.exists(), t.put()
-	granted := []clientv3.Cmp{exists, rivals.noneBefore(t.Revision)}
+	rivals, put := s.layout.rivals(t.Entry), t.put()
+	alone := append(t.exists(), rivals.empty())
+	granted := append(t.exists(), rivals.noneBefore(t.Revision))
 	locate := []clientv3.Op{
 		clientv3.OpGet(t.Key, clientv3.WithKeysOnly()),
 		clientv3.OpGet(s.layout.queue(t.Lock), clientv3.WithFirstCreate()...),
@@ -134,7 +135,7 @@ func (s *Store) Promote(ctx context.Context, t *Ticket) (Position, error) {
 	}
 	resp, _, err := s.commit(ctx, s.conn.Writes, func(txn clientv3.Txn) clientv3.Txn {
 		if t.Shared { // a reader may have no rival at all
-			return txn.If(exists, rivals.empty()).Then(put).Else(clientv3.OpTxn(granted, []clientv3.Op{put}, locate))
+			return txn.If(alone...).Then(put).Else(clientv3.OpTxn(granted, []clientv3.Op{put}, locate))
 		}
 		return txn.If(granted...).Then(put).Else(locate...)
 	})
@@ -164,7 +165,7 @@ func (s *Store) position(resp *clientv3.TxnResponse, t *Ticket, ahead []*mvccpb.
 	return p
 }
 
-// Moved reports whether t or the entry ahead of it has left the queue. It clears pos.Holder if that
+// Moved reports whether t or the entry ahead of it has left the queue or changed hands. It clears pos.Holder if that
 // entry has left. Its cost does not depend on the length of the queue, and it writes nothing.
 func (s *Store) Moved(ctx context.Context, t *Ticket, pos *Position) (bool, error) {
 	entries := []*Entry{&t.Entry, &pos.Ahead}
@@ -211,7 +212,7 @@ func read(ctx context.Context, via *rpc.Batcher[string, reply], entries []*Entry
 
 // Remove deletes t's entry and reports whether it was there. A delayed copy has no effect.
 func (s *Store) Remove(ctx context.Context, t *Ticket) (removed bool, err error) {
-	remove := clientv3.OpTxn([]clientv3.Cmp{t.exists()}, []clientv3.Op{clientv3.OpDelete(t.Key)}, nil)
+	remove := clientv3.OpTxn(t.exists(), []clientv3.Op{clientv3.OpDelete(t.Key)}, nil)
 	r := rpc.Retry(ctx, func(ctx context.Context) rpc.Result[reply] {
 		r := s.removals.Do(ctx, operation{t.Key, remove})[0]
 		r.Err = cmp.Or(r.Err, r.Reply.err)

@@ -9,13 +9,14 @@ import (
 )
 
 var (
-	acquireScript = assemble("calls", "state", "queue", "grant", "acquire")
-	extendScript  = assemble("calls", "state", "extend")
-	releaseScript = assemble("calls", "state", "queue", "release")
-	breakScript   = assemble("calls", "state", "queue", "readers", "break")
-	inspectScript = assemble("calls", "state", "queue", "readers", "inspect")
-	forgetScript  = assemble("calls", "state", "queue", "forget")
-	reclaimScript = assemble("calls", "state", "reclaim")
+	acquireScript  = assemble("calls", "state", "queue", "grant", "acquire")
+	extendScript   = assemble("calls", "state", "extend")
+	releaseScript  = assemble("calls", "state", "queue", "release")
+	transferScript = assemble("calls", "state", "queue", "transfer")
+	breakScript    = assemble("calls", "state", "queue", "readers", "break")
+	inspectScript  = assemble("calls", "state", "queue", "readers", "inspect")
+	forgetScript   = assemble("calls", "state", "queue", "forget")
+	reclaimScript  = assemble("calls", "state", "reclaim")
 
 	acquireSharedScript  = assemble("calls", "state", "queue", "grant", "readers", "acquire_shared")
 	extendSharedScript   = assemble("calls", "state", "queue", "readers", "extend_shared")
@@ -61,6 +62,15 @@ func (s *Store) Extend(lease locker.Lease) Call {
 func (s *Store) ExtendShared(lease locker.Lease) Call {
 	c := s.call(nil, lease.Key, lease.ID, micros(lease.TTL)).withReaders(extendSharedScript)
 	c.Durable, c.Priority = true, Renewal
+	return c
+}
+
+// Transfer gives a lease to another request, or renews it if that holds it already. It replies OK or
+// Lost.
+func (s *Store) Transfer(from locker.Lease, to locker.Request) Call {
+	token := strconv.FormatUint(from.Token, 10)
+	c := s.call(transferScript, to.Key, to.ID, from.ID, token, micros(to.TTL), to.Holder).Declare(from.ID)
+	c.Durable, c.Priority = true, Release
 	return c
 }
 

@@ -1,0 +1,40 @@
+package casbackend
+
+import (
+	"context"
+
+	"github.com/locker/locker"
+	"github.com/locker/locker/internal/backend"
+)
+
+// TransfersFor implements [locker.Transferer].
+func (b *Backend) TransfersFor(t locker.Transferer) bool { return t == locker.Transferer(b) }
+
+// Transfer implements [locker.Transferer]. It is one conditional write, so a write of the former
+// holder that is still in flight meets another version.
+func (b *Backend) Transfer(ctx context.Context, from locker.Lease, to locker.Request) (locker.Lease, error) {
+	lease := locker.Lease{Key: to.Key, ID: to.ID, Holder: to.Holder, Token: from.Token, TTL: to.TTL}
+	err := b.call(ctx, "transfer", from.Key, func(ctx context.Context) error {
+		if err := backend.CheckTransfer(from, to); err != nil {
+			return err
+		}
+		if isReserved(from.Key) {
+			return locker.ErrLost
+		}
+		b.finished.Add(from.ID) // a late copy of its request must not be granted again
+		if err := b.bar(ctx, from.ID); err != nil {
+			return err
+		}
+		return b.update(backend.ForHolder(ctx), from.Key, func(ctx context.Context, e Entry) error {
+			holds := e.Token == from.Token && (e.heldBy(from.ID) || e.heldBy(to.ID))
+			if !holds || b.finished.Has(to.ID) { // checked after the read: see withdraw
+				return locker.ErrLost
+			}
+			return b.grant(ctx, &lease, e.Version)
+		})
+	})
+	if err != nil {
+		return locker.Lease{}, err
+	}
+	return lease, nil
+}

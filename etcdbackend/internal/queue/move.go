@@ -1,0 +1,26 @@
+package queue
+
+import (
+	"context"
+
+	clientv3 "go.etcd.io/etcd/client/v3"
+)
+
+// Successor returns the ticket that e becomes after a [Store.Move] to the given lease.
+func (s *Store) Successor(e Entry, lease clientv3.LeaseID, value Value) *Ticket {
+	e.Value, e.Lease = value, lease
+	return &Ticket{Entry: e}
+}
+
+// Move rewrites e as its successor t. It returns [ErrGone] if e has left or moved elsewhere. A delayed
+// copy has no effect.
+func (s *Store) Move(ctx context.Context, e Entry, t *Ticket) error {
+	put, moved := t.put(), clientv3.OpTxn(t.exists(), nil, nil)
+	resp, _, err := s.commit(ctx, s.conn.Writes, func(txn clientv3.Txn) clientv3.Txn {
+		return txn.If(e.exists()...).Then(put).Else(moved)
+	})
+	if err == nil && !resp.Succeeded && !resp.Responses[0].GetResponseTxn().GetSucceeded() {
+		return ErrGone
+	}
+	return err
+}

@@ -8,6 +8,7 @@ import (
 	"sync/atomic"
 
 	"github.com/locker/locker/internal/clock"
+	"github.com/locker/locker/internal/ticket"
 )
 
 // Client acquires locks from a [Locker], renews them, and cancels their contexts when they are lost.
@@ -22,6 +23,7 @@ type Client struct {
 	scans      scans      // inspections shared by calls that try for a permit once
 	misses     misses     // and the slots that those calls found held
 	semaphores semaphores // goroutines that want a permit of the same key
+	unsettled  unsettled  // tickets that this Client may have used
 	outage     lastOutage
 	renewer    *renewer
 	cleanups   cleanups
@@ -65,6 +67,7 @@ func New(l Locker, opts ...Option) (*Client, error) {
 	}
 	c.scans.next = make(map[string]*scan)
 	c.misses.byKey = make(map[string]*slotMisses)
+	c.unsettled.byTicket = make(map[ticket.Fields]unsettledRequest)
 	c.semaphores.all = make(map[semaphoreID]*semaphore)
 	c.renewer = newRenewer(c)
 	c.cleanups = cleanups{work: &c.work, queues: make(map[cleanupClass]*cleanupQueue)}

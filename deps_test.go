@@ -19,7 +19,7 @@ const self = "github.com/locker/locker"
 // library and the same tree: packages of this module by path, and other modules by name. An entry
 // that ends in a slash allows a whole tree. The nearest enclosing rule applies.
 var importRules = map[string][]string{
-	".": {"internal/clock", "internal/locklog", "internal/lockurl", "internal/polling", "internal/renewal", "github.com/google/uuid"},
+	".": {"internal/clock", "internal/ticket", "internal/locklog", "internal/lockurl", "internal/polling", "internal/renewal", "github.com/google/uuid"},
 
 	"internal/renewal": {},
 
@@ -28,6 +28,8 @@ var importRules = map[string][]string{
 	"internal/polling": {},
 
 	"internal/locklog": {},
+
+	"internal/ticket": {},
 
 	"job": {".", "internal/locklog"},
 
@@ -84,7 +86,7 @@ var importRules = map[string][]string{
 
 	"internal/command": {
 		".", "job", "internal/clock", "conformance", "membackend", "filebackend", "redisbackend", "etcdbackend", "pgbackend",
-		"kubebackend", "sqlbackend/", "internal/backend/", "internal/lockurl", "golang.org/x/sys", "github.com/urfave/cli/v3",
+		"kubebackend", "sqlbackend/", "internal/backend/", "internal/lockurl", "internal/ticket", "golang.org/x/sys", "github.com/urfave/cli/v3",
 		"github.com/redis/go-redis/v9", "google.golang.org/grpc",
 	},
 

@@ -54,6 +54,13 @@ func (e *DoError) Unwrap() []error {
 //
 // Canceling ctx is not a loss. If work panics, the lock is released and the panic continues.
 func (c *Client) Do(ctx context.Context, key string, work func(ctx context.Context, lock *Lock) error, opts ...DoOption) error {
+	return c.do(ctx, key, work, opts, func(s *settings) (*Lock, error) { return c.acquire(ctx, OpDo, key, s) })
+}
+
+// do implements Do for the lock on key that obtain returns.
+func (c *Client) do(
+	ctx context.Context, key string, work func(context.Context, *Lock) error, opts []DoOption, obtain func(*settings) (*Lock, error),
+) error {
 	s, err := with(c.defaults, opts)
 	if err == nil && work == nil {
 		err = errors.New("the work function is nil")
@@ -65,7 +72,7 @@ func (c *Client) Do(ctx context.Context, key string, work func(ctx context.Conte
 		return &Error{Op: "acquire", Key: key, Err: err}
 	}
 	defer c.jobs.Done()
-	lock, err := c.acquire(ctx, OpDo, key, s)
+	lock, err := obtain(s)
 	if err != nil {
 		return err
 	}

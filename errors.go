@@ -20,7 +20,7 @@ var (
 	ErrRefused = errors.New("locker: request refused")
 	// ErrLost means that a lock ended without being released. See [LostError].
 	ErrLost = errors.New("locker: lock lost")
-	// ErrReleased is the cause with which Release cancels a Lock's context.
+	// ErrReleased is the cause with which Release and Detach cancel a Lock's context.
 	ErrReleased = errors.New("locker: lock released")
 	// ErrClosed means that the Client or Locker was closed.
 	ErrClosed = errors.New("locker: closed")

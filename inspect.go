@@ -121,9 +121,8 @@ func (c *Client) List(ctx context.Context) iter.Seq2[Holding, error] {
 // [ErrLost], so Break never affects a later holder. If the grant is a reader, the other readers keep
 // the key. The error matches [errors.ErrUnsupported] if the backend is not a [Breaker].
 //
-// Any process can call Break, so one process can acquire a lock and pass [Lock.Key] and [Lock.Token] to
-// another that ends it. The holder sees a loss, possibly after the next holder has started. If the
-// lock belongs to this Client, it has ended when Break returns nil.
+// The holder sees a loss, possibly after the next holder has started. If the lock belongs to this
+// Client, it has ended when Break returns nil. To pass a lock to another process, use [Lock.Detach].
 func (c *Client) Break(ctx context.Context, key string, token uint64) error {
 	return administer(ctx, c, "break", key, func(ctx context.Context, backend Breaker) error {
 		if err := checkKey(key); err != nil {

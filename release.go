@@ -23,6 +23,12 @@ func (l *Lock) discard(ctx context.Context) {
 
 // release implements Release. Work is the result of the work, for the observer.
 func (l *Lock) release(ctx context.Context, minHold time.Duration, work error) error {
+	return l.finishWith(work, func() error { return l.giveUp(ctx, minHold) })
+}
+
+// finishWith ends a valid lock, and calls dispose to deal with its lease. If the lock has already
+// ended, it returns how.
+func (l *Lock) finishWith(work error, dispose func() error) error {
 	l.mu.Lock()
 	now := l.client.clock.Now()
 	end := l.check(now)
@@ -35,7 +41,7 @@ func (l *Lock) release(ctx context.Context, minHold time.Duration, work error) e
 		l.client.work.Add(1) // Close waits for the observer too
 		defer l.client.work.Done()
 		l.mu.Unlock()
-		l.answer = l.giveUp(ctx, minHold)
+		l.answer = dispose()
 		close(l.released)
 		l.reportEnd(l.answer, work, now.Mono)
 		return l.answer

@@ -42,21 +42,22 @@ type event struct {
 
 // The kinds of events.
 const (
-	kindReady    = "ready"    // a worker has connected
-	kindAcquired = "acquired" // it starts to rely on a lock
-	kindRenewed  = "renewed"  // it reports the current deadline
-	kindTold     = "told"     // it has learned that the lock is lost
-	kindLook     = "look"     // it reads the registers
-	kindWrite    = "write"    // it writes to them
-	kindBelieved = "believed" // it stopped relying on the lock at At
-	kindReleased = "released" // Release has returned
-	kindFailed   = "failed"   // Acquire has failed
-	kindFault    = "fault"    // a fault starts or ends
-	kindHeal     = "heal"     // all faults have ended
-	kindProgress = "progress" // every worker and every key has had a grant since then
-	kindEnded    = "ended"    // a process has exited
-	kindBye      = "bye"      // a worker has closed everything
-	kindVerdict  = "verdict"
+	kindReady      = "ready"    // a worker has connected
+	kindAcquired   = "acquired" // it starts to rely on a lock
+	kindRenewed    = "renewed"  // it reports the current deadline
+	kindHandedOver = "handover" // it has detached and attached the lock
+	kindTold       = "told"     // it has learned that the lock is lost
+	kindLook       = "look"     // it reads the registers
+	kindWrite      = "write"    // it writes to them
+	kindBelieved   = "believed" // it stopped relying on the lock at At
+	kindReleased   = "released" // Release has returned
+	kindFailed     = "failed"   // Acquire has failed
+	kindFault      = "fault"    // a fault starts or ends
+	kindHeal       = "heal"     // all faults have ended
+	kindProgress   = "progress" // every worker and every key has had a grant since then
+	kindEnded      = "ended"    // a process has exited
+	kindBye        = "bye"      // a worker has closed everything
+	kindVerdict    = "verdict"
 )
 
 // endOf is the prefix of the Text that marks the end of a fault.

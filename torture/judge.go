@@ -31,7 +31,7 @@ type judge struct {
 	ready  map[string]time.Duration
 	first  map[string]time.Duration
 
-	locks, reads, lost, writes, refused, overwritten, excused int
+	locks, reads, handovers, lost, writes, refused, overwritten, excused int
 }
 
 // hold identifies one lock of one worker process.
@@ -112,6 +112,8 @@ func (j *judge) hear(e event) (answer order, v *violation) {
 	case b == nil:
 	case e.Kind == kindRenewed:
 		b.until = e.Until
+	case e.Kind == kindHandedOver:
+		j.handovers++
 	case e.Kind == kindTold:
 		v = j.told(b, e)
 	case e.Kind == kindLook || e.Kind == kindWrite:

@@ -6,6 +6,7 @@
 //
 //   - At most one worker holds a valid lock on a key, except after a fault that the backend
 //     declares in Capabilities.EarlyFree.
+//   - A lock that is handed over stays held, and its ticket works once.
 //   - A lost lock's context is canceled by its deadline.
 //   - Tokens increase, and no update to a fenced resource is lost.
 //   - Soon after the faults end, every worker and every key makes progress.

@@ -58,10 +58,10 @@ func (r *run) summary() string {
 	for _, fault := range slices.Sorted(maps.Keys(r.faults)) {
 		faults = append(faults, fmt.Sprint(fault, " ", r.faults[fault]))
 	}
-	return fmt.Sprintf("%d locks (%d shared), %d lost; faults: %s; %d recoveries, slowest %v (limit %v); "+
+	return fmt.Sprintf("%d locks (%d shared, %d handed over), %d lost; faults: %s; %d recoveries, slowest %v (limit %v); "+
 		"%d fenced writes, %d rejected; %d unfenced overwrites; %d overlaps allowed by EarlyFree; "+
 		"without faults, %d of %d calls refused, %d errors; %v",
-		j.locks, j.reads, j.lost, cmp.Or(strings.Join(faults, ", "), "none"), r.heals, r.slowest.Round(time.Millisecond), r.bound,
+		j.locks, j.reads, j.handovers, j.lost, cmp.Or(strings.Join(faults, ", "), "none"), r.heals, r.slowest.Round(time.Millisecond), r.bound,
 		j.writes, j.refused, j.overwritten, j.excused,
 		r.witnessed.Refusals, r.witnessed.Calls, len(r.witnessed.Failures), now(r.epoch).Round(time.Second/10))
 }

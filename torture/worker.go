@@ -294,6 +294,7 @@ func (w *worker) use(ctx context.Context, luck *rand.Rand, key string) {
 	}
 	careless := luck.IntN(8) == 0  // writes even if the lock is lost
 	forgetful := luck.IntN(2) == 0 // does not poll the deadline, which would hide a missing cancellation
+	handsOver := luck.IntN(6) == 0
 	e := event{Key: key, Lock: int(w.locks.Add(1))}
 	if chosen, reads := luck.IntN(len(w.Keys)), luck.IntN(2) == 0; !w.isCalm() {
 		e.Key, e.Shared = w.Keys[chosen], reads && w.client.Locker().Capabilities().Shared
@@ -321,6 +322,11 @@ func (w *worker) use(ctx context.Context, luck *rand.Rand, key string) {
 	write := e
 	if !e.Shared { // a reader's token must not reach the guard
 		write.Seen = w.ask(kindLook, e).Seen
+	}
+	if handsOver && !e.Shared {
+		if lock = w.handOver(ctx, lock, e); lock == nil {
+			return
+		}
 	}
 	told := w.hold(ctx, lock, length, forgetful, e)
 

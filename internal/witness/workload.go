@@ -174,6 +174,9 @@ func (c *caller) lock(ctx context.Context, made call, opts []locker.Option) {
 	}
 	held.key = l.Key()
 	sleep(ctx, length)
+	if !made.shared && c.oneIn(5) && c.handOver(ctx, l, held) {
+		return
+	}
 	if !c.Break || !c.oneIn(4) {
 		held.end = c.settled(l.Release(ctx))
 		held.endInClient = held.end
@@ -190,6 +193,25 @@ func (c *caller) lock(ctx context.Context, made call, opts []locker.Option) {
 	}
 	_ = l.Release(ctx) // reports the loss
 	c.addHold(held)
+}
+
+// handOver passes a lock to a random Client, which releases it. It returns false if the backend cannot.
+func (c *caller) handOver(ctx context.Context, l *locker.Lock, held hold) bool {
+	ticket, err := l.Detach(ctx, c.TTL)
+	if errors.Is(err, errors.ErrUnsupported) {
+		return false
+	}
+	if err == nil {
+		sleep(ctx, c.upTo(min(c.Pace, c.TTL)/4))
+		err = c.Clients[c.dice.IntN(len(c.Clients))].DoAttached(ctx, ticket, func(ctx context.Context, _ *locker.Lock) error {
+			sleep(ctx, c.upTo(c.Pace/4))
+			return nil
+		})
+	}
+	held.end = c.settled(err)
+	held.endInClient = held.end
+	c.addHold(held)
+	return true
 }
 
 func sleep(ctx context.Context, d time.Duration) {

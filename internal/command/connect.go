@@ -64,7 +64,7 @@ func flagTarget(cmd *cli.Command) (target, error) {
 	}
 	if inEnv {
 		report := advise
-		if cmd.Name == "run" { // a job on another host may hold the same key
+		if cmd.Name == "run" || cmd.Name == "acquire" { // a job on another host may hold the same key
 			report = warn
 		}
 		report("LOCKER_URL is empty, so locks are local to this host")

@@ -90,7 +90,7 @@ func TestDocument(t *testing.T) {
 [Operating](operating.md) covers installation, signals and schedulers. [Jobs](jobs.md) has recipes for
 periods, recovery and checkpoints.
 `
-	for _, name := range []string{"", " run", " show", " break", " checkpoint", " status", " reset", " check", " bench", " completion"} {
+	for _, name := range []string{"", " run", " acquire", " release", " show", " break", " checkpoint", " status", " reset", " check", " bench", " completion"} {
 		var help string
 		for line := range strings.Lines(run(t, "/unused", strings.Fields("help"+name)...).output()) {
 			if line = strings.TrimRight(line, " \n"); len(line) > 80 {

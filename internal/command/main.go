@@ -36,8 +36,8 @@ Exit codes:
   64   invalid arguments, URL, credentials, lock directory or state file;
        run: no permission for the job's record, or one from the future
   69   the server is unavailable, the disk is full, or another error occurred
-  75   run, reset: the lock is held; run: the period is skipped
-  76   run, checkpoint: the lock was lost
+  75   run, acquire, reset: the lock is held; run: the period is skipped
+  76   run, release, checkpoint: the lock was lost
   126  run: the command cannot be executed
   127  run: the command was not found
 
@@ -82,7 +82,7 @@ func rootCommand(line *commandLine) *cli.Command {
 			&cli.BoolFlag{Name: "version", Usage: "print the version", Local: true},
 		},
 		Commands: []*cli.Command{
-			runCommand(line), showCommand(), breakCommand(line),
+			runCommand(line), acquireCommand(line), releaseCommand(), showCommand(), breakCommand(line),
 			checkpointCommand(line), statusCommand(), resetCommand(line),
 			checkCommand(), benchCommand(), completionCommand(),
 			{Name: "version", Usage: "print the version", Action: printVersion},

@@ -112,7 +112,7 @@ func (j *job) hold(ctx context.Context, client *locker.Client) error {
 		stopSignals()
 	}
 	compensated := false
-	err := client.DoAll(ctx, j.keys(), func(held context.Context, locks map[string]*locker.Lock) error {
+	work := func(held context.Context, locks map[string]*locker.Lock) error {
 		if endWait(); ctx.Err() != nil {
 			return ctx.Err()
 		}
@@ -131,7 +131,13 @@ func (j *job) hold(ctx context.Context, client *locker.Client) error {
 			compensated = true
 		}
 		return nil
-	})
+	}
+	var err error
+	if j.ticket != nil {
+		err = j.underTicket(ctx, client, work)
+	} else {
+		err = client.DoAll(ctx, j.keys(), work)
+	}
 	endWait()
 	lost, isLost := errors.AsType[*locker.LostError](err)
 	switch {
@@ -207,7 +213,11 @@ func (j *job) notAcquired(err error) error {
 	if e, ok := errors.AsType[*locker.Error](err); ok && e.Op == "do" { // DoAll refused its arguments
 		return usageError{e.Err}
 	}
-	gaveUp := j.noWait || j.wait > 0 && errors.Is(err, context.DeadlineExceeded)
+	if j.ticket != nil && errors.Is(err, locker.ErrLost) {
+		printMessage("%s; %s was not started", ticketEnded(*j.ticket), j.program())
+		return exitError(exitLost)
+	}
+	gaveUp := j.noWait || errors.Is(err, errStepRuns) || j.wait > 0 && errors.Is(err, context.DeadlineExceeded)
 	if !gaveUp || !errors.Is(err, locker.ErrHeld) {
 		return err
 	}
@@ -225,6 +235,10 @@ func (j *job) conflict(held *locker.HeldError) string {
 	if j.permits > 1 {
 		return fmt.Sprintf("all %d permits are taken", j.permits)
 	}
+	return describeHolder(held)
+}
+
+func describeHolder(held *locker.HeldError) string {
 	text := fmt.Sprintf("%q is held by %s", held.Key, cmp.Or(display(held.Holder), "another client"))
 	if held.Remaining > 0 {
 		text += fmt.Sprintf(" (expires in %s unless renewed)", shortDuration(held.Remaining))
@@ -266,7 +280,8 @@ func (j *job) environment() []string {
 	env := slices.DeleteFunc(os.Environ(), func(v string) bool {
 		name, _, _ := strings.Cut(v, "=")
 		_, replaced := own[name]
-		return replaced || name == "LOCKER_REASON" || name == "LOCKER_LOST_KEY"
+		used := name == ticketVariable && j.ticket != nil // a nested run would find its own step holding it
+		return replaced || used || name == "LOCKER_REASON" || name == "LOCKER_LOST_KEY"
 	})
 	for name, value := range own {
 		env = append(env, name+"="+value)

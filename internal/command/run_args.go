@@ -43,7 +43,7 @@ var reservedKeys = []string{"url", "key", "ttl", "wait", "no-wait", "max-hold", 
 // belongs here, because an existing command line may use its name as a value.
 var ordinaryValues = [][]string{
 	{"shared", "s", "record", "recover", "once-per", "time-zone", "verbose"},
-	{"keep-checkpoint", "period", "period-offset", "force", "done-exit-code"},
+	{"keep-checkpoint", "period", "period-offset", "force", "done-exit-code", "ticket"},
 }
 
 // generation returns 0 for a flag of the first two releases, and counts up for later ones.

@@ -16,6 +16,7 @@ import (
 
 	"github.com/locker/locker"
 	"github.com/locker/locker/internal/command/supervise"
+	"github.com/locker/locker/internal/ticket"
 )
 
 const runHelp = `Waits for the lock, renews it while COMMAND runs, and then releases it.
@@ -36,6 +37,11 @@ all of COMMAND's descendants, and elsewhere to its process group.
 
 --on-lost gets the same variables, LOCKER_LOST_KEY, and LOCKER_REASON, which
 is "expiring", "expired", "taken", "disconnected" or "max hold".
+
+With a ticket from "locker acquire", COMMAND runs under that lock, which
+stays held for the next step. The exit code is 76 if the lock has ended, and
+75 if another step has it. LOCKER_TICKET is ignored if --key names another
+lock, and is not passed on to COMMAND.
 
 Runs with --shared hold the key together. A waiting run without it stops new
 ones. Their tokens are in no particular order, so do not write with them.
@@ -86,6 +92,7 @@ type runOptions struct {
 	minHold, maxHold    time.Duration
 	noWait, shared      bool
 	permits, heldCode   int
+	ticket              *ticket.Fields // nil if the run acquires the lock itself
 	recordOptions
 
 	argv []string // the child's
@@ -114,7 +121,7 @@ func runCommand(line *commandLine) *cli.Command {
 			if err != nil {
 				return err
 			}
-			if t.isServer() && !cmd.IsSet("key") && len(o.argv) > 1 {
+			if t.isServer() && !cmd.IsSet("key") && o.ticket == nil && len(o.argv) > 1 {
 				advise("the command's arguments are stored on the server as the lock's key; set --key")
 			}
 			if t.isAdvisory() && o.holder != "" { // advisory locks have no label, but sessions do
@@ -134,6 +141,10 @@ func (o *runOptions) flags() []cli.Flag {
 		&cli.StringSliceFlag{
 			Name: "extra-key", Destination: &o.extraKeys,
 			Usage: "also lock `NAME`; the command runs only while it has every key",
+		},
+		&cli.StringFlag{
+			Name:  "ticket",
+			Usage: "run under the lock of `TICKET`, and keep it", DefaultText: "$" + ticketVariable,
 		},
 		&cli.IntFlag{
 			Name: "permits", Destination: &o.permits, Value: 1,
@@ -208,6 +219,9 @@ func (o *runOptions) parse(line *commandLine) (err error) {
 		o.noWait = o.wait == 0
 	}
 	o.grace = cmp.Or(o.grace, o.ttl/3)
+	if err := o.parseTicket(cmd); err != nil {
+		return err
+	}
 	if err := o.parseKeys(cmd); err != nil {
 		return err
 	}
@@ -283,11 +297,10 @@ func (o *runOptions) keys() []string { return append([]string{o.key}, o.extraKey
 // program names the child without its arguments, which may contain secrets.
 func (o *runOptions) program() string { return filepath.Base(o.argv[0]) }
 
-func (o *runOptions) label() string {
-	if o.holder != "" {
-		return o.holder
-	}
-	return strings.ToValidUTF8(fmt.Sprintf("%s%d: %s", labelPrefix(), os.Getpid(), o.program()), "?")
+func (o *runOptions) label() string { return cmp.Or(o.holder, defaultLabel(o.program())) }
+
+func defaultLabel(program string) string {
+	return strings.ToValidUTF8(fmt.Sprintf("%s%d: %s", labelPrefix(), os.Getpid(), program), "?")
 }
 
 // labelPrefix returns the part of the default label that precedes the process ID.

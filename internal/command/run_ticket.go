@@ -1,0 +1,82 @@
+package command
+
+import (
+	"context"
+	"errors"
+	"os"
+	"time"
+
+	"github.com/urfave/cli/v3"
+
+	"github.com/locker/locker"
+	"github.com/locker/locker/internal/ticket"
+)
+
+// parseTicket reads --ticket, or else the variable. A run for another key ignores the variable.
+func (o *runOptions) parseTicket(cmd *cli.Command) error {
+	text, explicit := cmd.String("ticket"), cmd.IsSet("ticket")
+	if !explicit {
+		var inEnv bool
+		text, inEnv = os.LookupEnv(ticketVariable)
+		if !inEnv || cmd.IsSet("key") && o.key != locker.Ticket(text).Key() {
+			return nil
+		}
+	}
+	if text == "" {
+		return usagef("--ticket or %s is empty; did locker acquire fail?", ticketVariable)
+	}
+	t, err := ticket.Parse(text)
+	switch {
+	case err != nil:
+		return usageError{err}
+	case cmd.IsSet("key") && o.key != t.Key:
+		return usagef("the ticket is for the key %q, not for --key", t.Key)
+	case len(o.extraKeys) > 0, o.permits > 1, o.shared, o.minHold > 0:
+		return usagef("a ticket cannot be combined with --extra-key, --permits, --shared or --min-hold")
+	}
+	o.key, o.ticket = t.Key, &t
+	return nil
+}
+
+// errStepRuns means that another run has the ticket's lock, or had it when it was killed.
+var errStepRuns = errors.New("another step has the lock")
+
+// underTicket is like [locker.Client.DoAll] for the lock of j.ticket. Afterwards it detaches the lock
+// again, so that the same ticket serves the next step.
+func (j *job) underTicket(ctx context.Context, client *locker.Client, work func(context.Context, map[string]*locker.Lock) error) error {
+	held, err := j.awaitTicket(ctx, client.Locker())
+	if err != nil {
+		return err
+	}
+	current := ticket.Fields{Key: held.Key, Token: held.Token, ID: ticket.ID(held.ID)}
+	return client.DoAttached(ctx, locker.Ticket(current.String()), func(ctx context.Context, lock *locker.Lock) error {
+		err := work(ctx, map[string]*locker.Lock{j.key: lock})
+		if lock.Err() != nil {
+			return err
+		}
+		rest := min(max(held.Remaining, j.ttl), locker.MaxTTL)
+		if _, detachErr := lock.Detach(ctx, rest); detachErr != nil && !errors.Is(detachErr, locker.ErrLost) {
+			warn("the lock was not kept for the next step: %s", describe(detachErr))
+		}
+		return err
+	})
+}
+
+// ticketPoll is how often a run with --wait looks whether another step has ended.
+const ticketPoll = 500 * time.Millisecond
+
+// awaitTicket returns the lock of j.ticket once no other step has it. Only --wait makes it wait.
+func (j *job) awaitTicket(ctx context.Context, l locker.Locker) (locker.Holding, error) {
+	for deadline := time.Now().Add(j.wait); ; {
+		looking, cancel := context.WithTimeout(ctx, serverTimeout)
+		held, err := findTicket(looking, l, *j.ticket)
+		cancel()
+		if err == nil && !ticket.ID(held.ID).IsDetached() {
+			err = errors.Join(errStepRuns, &locker.HeldError{Key: held.Key, Holder: held.Holder, Remaining: held.Remaining})
+		}
+		temporary := errors.Is(err, errStepRuns) || isOutage(err)
+		if left := time.Until(deadline); !temporary || left <= 0 || !sleep(ctx, min(ticketPoll, left)) {
+			return held, err
+		}
+	}
+}

@@ -34,7 +34,7 @@ var (
 func parseLength(text string) (jobs.Job, error) {
 	text = strings.TrimSpace(text)
 	if capitalM.MatchString(text) {
-		return jobs.Job{}, errors.New("M can mean minutes or months; write m for minutes, or mo for months")
+		return jobs.Job{}, errors.New("a capital M can mean minutes or months; write m for minutes, or mo for months")
 	}
 	text = strings.ToLower(text)
 	if m := countedUnit.FindStringSubmatch(text); m != nil {

@@ -23,6 +23,7 @@
 //
 // [Client.Lead] elects a leader, and [Client.Watch] follows it. [Client.DoAll] locks several keys,
 // [WithShared] lets readers hold a key together, and [WithPermits] makes a key a semaphore.
+// [Lock.Detach] and [Client.Attach] hand a lock to another process.
 //
 // Services can use [Client.Ping] for readiness, [WithObserver] for metrics, and
 // [Client.Shutdown] to let running work finish. Package [github.com/locker/locker/job] lets the
@@ -38,6 +39,8 @@
 //   - [github.com/locker/locker/pgbackend]: PostgreSQL advisory locks.
 //   - [github.com/locker/locker/sqlbackend]: a table in PostgreSQL, MySQL or MariaDB. Its
 //     subpackages postgres and mysql register the schemes.
+//   - [github.com/locker/locker/kubebackend]: Kubernetes Leases.
+//   - [github.com/locker/locker/s3backend]: objects in an S3 bucket. It is a module of its own.
 //   - [github.com/locker/locker/filebackend]: files, for processes on one host.
 //   - [github.com/locker/locker/membackend]: memory, for tests.
 //

@@ -27,6 +27,9 @@ func (b *Backend) Inspect(ctx context.Context, key string) (h locker.Holding, er
 	return h, err
 }
 
+// InspectsFor reports whether i is this Backend, and not a wrapper that may change its keys.
+func (b *Backend) InspectsFor(i locker.Inspector) bool { return i == locker.Inspector(b) }
+
 // inspectValid reports an invalid key as free, without asking a server.
 func inspectValid(ctx context.Context, key string, inspect inspectFunc) (locker.Holding, error) {
 	if !isValid(key) {

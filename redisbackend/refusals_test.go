@@ -120,3 +120,35 @@ func TestInvalidKeysDoNotReachTheServer(t *testing.T) {
 		}
 	}
 }
+
+// countingAcquires is a wrapper that leaves the keys alone.
+type countingAcquires struct {
+	locker.Locker
+	acquires atomic.Int32
+}
+
+func (c *countingAcquires) Unwrap() locker.Locker { return c.Locker }
+
+func (c *countingAcquires) Acquire(ctx context.Context, req locker.Request) (locker.Lease, error) {
+	c.acquires.Add(1)
+	return c.Locker.Acquire(ctx, req)
+}
+
+// The Client tries every slot only if it has to doubt the backend's inspections.
+func TestFullSemaphoreCostsOneAttempt(t *testing.T) {
+	t.Parallel()
+	const permits = 16
+	b := open(t, start(t).URL)
+	acquire(t, b, try("k"))
+	for slot := 1; slot < permits; slot++ {
+		acquire(t, b, try("k#slot"+strconv.Itoa(slot)))
+	}
+	counting := &countingAcquires{Locker: b}
+	client, err := locker.New(counting)
+	servertest.Must(t, err)
+	defer client.Close()
+	_, err = client.Acquire(t.Context(), "k", locker.WithPermits(permits), locker.WithNoWait())
+	if n := counting.acquires.Load(); !errors.Is(err, locker.ErrHeld) || n != 1 {
+		t.Errorf("got %v after %d attempts, want ErrHeld after 1", err, n)
+	}
+}

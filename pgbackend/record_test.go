@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"errors"
 	"net/url"
+	"strconv"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -162,4 +163,26 @@ func TestReviewSaysWhetherRecordsSurvive(t *testing.T) {
 	server := start(t, "-c", "fsync=on", "-c", "synchronous_commit=on")
 	wantFinding(t, open(t, server.URL), "persistence", locker.SeverityOK)
 	wantFinding(t, open(t, server.URL+"&synchronous_commit=off"), "persistence", locker.SeverityWarning)
+}
+
+// Sessions that hold locks and stay healthy are no reason to repeat a statement that ends new ones.
+func TestFailureOfANewSessionEndsTheRepeats(t *testing.T) {
+	t.Parallel()
+	server := start(t)
+	l, admin := open(t, server.URL), direct(t, server.URL)
+	claim(t, l, "k", 1)
+	for i := range 3 { // a session for each TTL, of which one was idle
+		acquire(t, l, withTTL(request(strconv.Itoa(i)), long<<i))
+	}
+	exec(t, admin, `CREATE SEQUENCE writes;
+		CREATE FUNCTION end_session() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN
+			PERFORM nextval('writes'), pg_terminate_backend(pg_backend_pid()), pg_sleep(10);
+		END $$;
+		CREATE TRIGGER end_session BEFORE UPDATE ON locker_records EXECUTE FUNCTION end_session()`)
+	if err := l.WriteRecord(t.Context(), locker.Record{Key: "k", Token: 1, Seq: 1}); !errors.Is(err, locker.ErrUnavailable) {
+		t.Errorf("got %v, want ErrUnavailable", err)
+	}
+	if writes := number(t, column(t, admin, "SELECT last_value::text FROM writes")[0]); writes != 2 {
+		t.Errorf("the write was sent %d times, want 2", writes)
+	}
 }

@@ -2,6 +2,7 @@ package pool
 
 import (
 	"errors"
+	"slices"
 
 	"github.com/locker/locker/pgbackend/internal/wire"
 )
@@ -10,8 +11,8 @@ import (
 // often ended the others too, so only the failure of a new session shows an outage. The zero value
 // is ready.
 type StaleSessions struct {
-	failures int
-	suspects int // the sessions that were left after the first failure
+	failed   bool
+	suspects []*Member // the sessions that were open at the first failure, and still were at the latest
 }
 
 // Repeat reports whether err is the end of a session, and the call should try another.
@@ -19,23 +20,17 @@ func (s *StaleSessions) Repeat(p *Pool, err error) bool {
 	if _, connecting := errors.AsType[DialError](err); connecting || !errors.Is(err, wire.ErrEnded) {
 		return false
 	}
-	if s.failures == 0 {
-		s.suspects = p.size()
-	}
-	s.failures++
-	return s.failures <= s.suspects+1
-}
-
-// size returns the number of sessions that are not known to have ended.
-func (p *Pool) size() (n int) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	for _, s := range p.members {
-		if s.alive() {
-			n++
-		}
+	first := !s.failed
+	if first {
+		s.failed = true
+		s.suspects = slices.Clone(p.members)
 	}
-	return n
+	before := len(s.suspects)
+	s.suspects = slices.DeleteFunc(s.suspects, func(m *Member) bool { return !m.alive() })
+	suspectEnded := len(s.suspects) < before // otherwise the session that failed was a new one
+	return first || suspectEnded
 }
 
 // probeIdle pings the idle sessions after one has gone silent. If they are silent too, they then

@@ -12,8 +12,10 @@ import (
 	"testing"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"google.golang.org/grpc"
+	"google.golang.org/grpc/metadata"
 
 	"github.com/locker/locker"
 	"github.com/locker/locker/internal/servertest"
@@ -111,6 +113,39 @@ func TestOpenDoesNotWaitForAMinority(t *testing.T) {
 	eventually(t, "grants stop", func() bool {
 		return errors.Is(errOf(b.Acquire(t.Context(), try("k"))), locker.ErrUnavailable)
 	})
+}
+
+// A member that is partitioned from its peers lets a request hang, unless it asks for a leader.
+func TestLoginGetsPastAMemberWithoutALeader(t *testing.T) {
+	t.Parallel()
+	f := private(t)
+	f.enableAuth()
+	asked, noteAsked := context.WithCancel(t.Context())
+	defer noteAsked()
+	leaderless := grpc.NewServer(grpc.UnknownServiceHandler(func(_ any, stream grpc.ServerStream) error {
+		noteAsked()
+		if len(metadata.ValueFromIncomingContext(stream.Context(), rpctypes.MetadataRequireLeaderKey)) == 0 {
+			<-stream.Context().Done()
+		}
+		return rpctypes.ErrGRPCNoLeader
+	}))
+	listener, err := new(net.ListenConfig).Listen(t.Context(), "tcp", "127.0.0.1:0")
+	must(t, err)
+	go func() { _ = leaderless.Serve(listener) }()
+	defer leaderless.Stop()
+
+	rawURL := strings.Replace(f.urlAs("writer"), "@", "@"+listener.Addr().String()+",", 1)
+	b := etcdtest.Open(t, rawURL, locker.Config{
+		Dial: func(ctx context.Context, network, addr string) (net.Conn, error) {
+			if addr == f.server.Addr { // so that the login reaches the other one first
+				if err := await(ctx, asked.Done()); err != nil {
+					return nil, err
+				}
+			}
+			return new(net.Dialer).DialContext(ctx, network, addr)
+		},
+	})
+	acquire(t, b, try("k"))
 }
 
 // ownWarnings drops the log of etcd's client library, which has an attribute of its own.

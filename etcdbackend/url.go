@@ -62,13 +62,12 @@ func open(ctx context.Context, cfg locker.Config) (locker.Locker, error) {
 func newClient(ctx context.Context, config clientv3.Config) (*clientv3.Client, error) {
 	lifetime, cancel := context.WithCancel(context.Background())
 	defer context.AfterFunc(ctx, cancel)()
-	config.Context = lifetime
-	client, err := logIn(config)
+	client, err := logIn(lifetime, config)
 	if !errors.Is(err, context.DeadlineExceeded) && !errors.Is(err, context.Canceled) {
 		return client, rpc.Classify(err)
 	}
 	// A login that times out hides the cause, such as a bad certificate. Connect without one.
-	config.Username, config.Password = "", ""
+	config.Context, config.Username, config.Password = lifetime, "", ""
 	if client, err = clientv3.New(config); err != nil {
 		return nil, err
 	}
@@ -77,23 +76,6 @@ func newClient(ctx context.Context, config clientv3.Config) (*clientv3.Client, e
 		return nil, err
 	}
 	return nil, fmt.Errorf("%w: no reply to the login within dial_timeout (%v)", locker.ErrUnavailable, config.DialTimeout)
-}
-
-// logIn is clientv3.New, which fails if the login happens to reach a member that cannot serve it.
-// logIn then tries the members one by one.
-func logIn(config clientv3.Config) (*clientv3.Client, error) {
-	client, err := clientv3.New(config)
-	all := config.Endpoints
-	for _, endpoint := range all {
-		if !errors.Is(rpc.Classify(err), locker.ErrUnavailable) {
-			break
-		}
-		config.Endpoints = []string{endpoint}
-		if client, err = clientv3.New(config); err == nil {
-			client.SetEndpoints(all...)
-		}
-	}
-	return client, err
 }
 
 // clientConfig translates the URL's hosts, credentials and parameters.

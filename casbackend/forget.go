@@ -14,7 +14,8 @@ import (
 // is a [Pruner].
 //
 // If the key is used all the same, its tokens keep increasing unless the store's clock is set back.
-// For that, Forget may wait for a few seconds after the key's last grant.
+// For that, Forget may wait for a few seconds after the key's last grant. On a server whose conditional
+// delete is not atomic, such as some that imitate S3, it can delete a lock that is granted meanwhile.
 func (b *Backend) Forget(ctx context.Context, key string) error {
 	return b.call(ctx, "forget", key, func(ctx context.Context) error {
 		pruner, ok := b.store.(Pruner)

@@ -253,6 +253,24 @@ func TestCleanup(t *testing.T) {
 	}
 }
 
+// locker check passes if the server refuses to delete its keys, and fails after any other error.
+func TestForgetIsRefused(t *testing.T) {
+	t.Parallel()
+	m := startMock(t)
+	b := open(t, m.url)
+	want(t, b.Release(t.Context(), acquire(t, b, "k")), nil)
+	m.advance(time.Minute)
+	for status, code := range map[int]string{http.StatusForbidden: "AccessDenied", http.StatusNotImplemented: "NotImplemented"} {
+		m.setIntercept(func(w http.ResponseWriter, r *http.Request) bool {
+			if r.Method == http.MethodDelete {
+				fail(w, status, code)
+			}
+			return r.Method == http.MethodDelete
+		})
+		want(t, b.Forget(t.Context(), "k"), locker.ErrRefused)
+	}
+}
+
 func TestHeldLocksDoNotHideAReleasedOne(t *testing.T) {
 	t.Parallel()
 	m := startMock(t)

@@ -171,5 +171,8 @@ func (s *store) remove(ctx context.Context, d dialect, name string, version casb
 	_, err := send(ctx, s, false, func(ctx context.Context) (*s3.DeleteObjectOutput, error) {
 		return s.client.DeleteObject(ctx, in, d.configure)
 	})
+	if httpStatus(err) == http.StatusNotImplemented { // locks work without conditional deletes
+		return refusal{err}
+	}
 	return err
 }

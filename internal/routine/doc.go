@@ -4,5 +4,7 @@
 // application's own client, with and without TLS, and with default options. The events are in
 // events_test.go, and the calls that must get through them are in calls_test.go.
 //
+// With TLS it plays only the events that a client then notices differently, unless you pass -all-with-tls.
+//
 // Kubernetes and S3 get the events of the network from the conformance checks named routine-*.
 package routine

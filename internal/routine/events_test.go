@@ -18,6 +18,7 @@ type event struct {
 	losesReply bool // the outcome of a call that cannot be repeated is unknown
 	thorough   bool // the costly calls meet it too
 	slow       bool // it takes a timeout to notice
+	tlsMatters bool // TLS changes how a client notices it
 }
 
 // An action causes an event. It is played before each call, unless it can be played only once.
@@ -30,9 +31,10 @@ type action struct {
 const restartTime = 300 * time.Millisecond
 
 var events = []event{{
-	name:  "server-closes-idle-connections",
-	frees: locker.EarlyFreeDisconnect,
-	on:    everywhere(func(s *scene) { s.net.hangUp(anyAddress) }),
+	name:       "server-closes-idle-connections",
+	tlsMatters: true,
+	frees:      locker.EarlyFreeDisconnect,
+	on:         everywhere(func(s *scene) { s.net.hangUp(anyAddress) }),
 }, {
 	name:     "nat-resets-idle-connections",
 	thorough: true,
@@ -47,9 +49,10 @@ var events = []event{{
 		return onceIf(timesOut, func(s *scene) { s.net.afflict(anyAddress, dropAll) })
 	},
 }, {
-	name:  "one-request-is-reset",
-	frees: locker.EarlyFreeDisconnect,
-	on:    everywhere(func(s *scene) { s.net.afflictNext(resetRequest) }),
+	name:       "one-request-is-reset",
+	tlsMatters: true,
+	frees:      locker.EarlyFreeDisconnect,
+	on:         everywhere(func(s *scene) { s.net.afflictNext(resetRequest) }),
 }, {
 	name:       "one-reply-is-reset",
 	frees:      locker.EarlyFreeDisconnect,
@@ -78,7 +81,8 @@ var events = []event{{
 }, {
 	name: "one-endpoint-is-silent",
 	on: func(s subject) action {
-		return onceIf(s.failing != "", func(s *scene) { s.net.freeze(s.endpoint) })
+		clientHangs := s.own && s.ownAwaitsAll
+		return onceIf(s.failing != "" && !clientHangs, func(s *scene) { s.net.freeze(s.endpoint) })
 	},
 }, {
 	name:     "one-endpoint-answers-with-errors",

@@ -208,6 +208,7 @@ func startSentinel(t *testing.T, useTLS bool) *deployment {
 	r := &redisServers{members: group.Members}
 	d := r.deployment(t, group.URL)
 	d.ownTimesOut = false // go-redis cannot connect while it waits for a Sentinel on a silent connection
+	d.ownAwaitsAll = true
 	d.endpoint, d.failing = group.Sentinels[0].Addr, startFailing(t, group.Members[0])
 	d.onOwnClient = func(t *testing.T, dial dialFunc) (ownClient, error) {
 		t.Helper()

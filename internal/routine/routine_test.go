@@ -2,6 +2,7 @@ package routine
 
 import (
 	"context"
+	"flag"
 	"net"
 	"regexp"
 	"slices"
@@ -57,6 +58,8 @@ type deployment struct {
 
 	// Whether a silent connection is replaced, on a backend from a URL and on the application's client.
 	urlTimesOut, ownTimesOut bool
+	// ownAwaitsAll means that the application's client itself cannot connect while an endpoint is silent.
+	ownAwaitsAll bool
 
 	reject     func(request []byte) (reply []byte) // a transient error in the server's protocol
 	block      func(t *testing.T, key string)      // makes the record of a held lock unusable
@@ -89,17 +92,26 @@ func TestRoutineEvents(t *testing.T) {
 			t.Parallel()
 			// The cases mostly wait, so they run at once and not as parallel tests, which are few.
 			var both sync.WaitGroup
-			both.Go(func() { t.Run("plain", func(t *testing.T) { playAll(t, b.start(t, false)) }) })
+			both.Go(func() { t.Run("plain", func(t *testing.T) { playAll(t, b.start(t, false), events) }) })
 			if !b.noTLS {
-				both.Go(func() { t.Run("tls", func(t *testing.T) { playAll(t, b.start(t, true)) }) })
+				both.Go(func() { t.Run("tls", func(t *testing.T) { playAll(t, b.start(t, true), eventsWithTLS()) }) })
 			}
 			both.Wait()
 		})
 	}
 }
 
+var allWithTLS = flag.Bool("all-with-tls", false, "also play with TLS the events in which it makes no difference")
+
+func eventsWithTLS() []event {
+	if *allWithTLS {
+		return events
+	}
+	return slices.DeleteFunc(slices.Clone(events), func(e event) bool { return !e.tlsMatters })
+}
+
 // playAll plays the events that concern one client concurrently, and then those that concern all.
-func playAll(t *testing.T, d *deployment) {
+func playAll(t *testing.T, d *deployment, events []event) {
 	t.Helper()
 	d.rivalNet = newNetwork(t, d)
 	l, err := locker.OpenLocker(t.Context(), d.url, locker.Config{Dial: d.rivalNet.dial})

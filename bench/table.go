@@ -31,7 +31,7 @@ var tableSystem = system{
 		{name: "statements", open: openStatements("exec"), mute: true},
 		{name: "statements-prepared", open: openStatements("cache_statement"), mute: true},
 	},
-	scenarios: []scenario{uncontended, handoff, roundTrips, goroutines, processes, waiting(1), uniqueKeys},
+	scenarios: []scenario{uncontended, handoff, roundTrips, goroutines, processes, waiting(1), memory, uniqueKeys},
 }
 
 // upsert is the cheapest table lock: one statement takes a row and another deletes it. It has no
@@ -82,7 +82,7 @@ type statements struct {
 	grant, release string
 }
 
-// openStatements takes one of pgx's query modes. A URL uses "exec", which plans every statement anew.
+// openStatements takes one of pgx's query modes. With "exec", as behind a pooler, every statement is planned anew.
 func openStatements(mode string) func(context.Context, string, time.Duration) (client, error) {
 	return func(ctx context.Context, rawURL string, ttl time.Duration) (client, error) {
 		config, err := pgx.ParseConfig(rawURL + "&default_query_exec_mode=" + mode)

@@ -6,6 +6,8 @@ import (
 	"regexp"
 	"strconv"
 	"strings"
+
+	"github.com/locker/locker/internal/backend"
 )
 
 // Dialect selects the SQL for a database. It is also the backend's name in errors.
@@ -165,7 +167,8 @@ func (s statements) expanded() statements {
 	s.expired = s.expand(`SELECT {entry} FROM {table}
 		WHERE lock_key <> {empty} AND written_us + ttl_ns / 1000 < (SELECT {now} - ?) LIMIT ?`)
 	if s.access == skipPostgres {
-		s.grant = s.expand(postgresGrant)
+		s.grant = backend.WorthPreparing + s.expand(postgresGrant)
+		s.update = backend.WorthPreparing + s.update
 	}
 	return s
 }

@@ -1,6 +1,6 @@
 // Package sqlbackend keeps locks as rows of one table in PostgreSQL, MySQL or MariaDB.
 //
-// It uses no session state, so it works behind a transaction pooler, and a lock survives a lost
+// It needs no session state, so it works behind a transaction pooler, and a lock survives a lost
 // connection or a restart of a durable server. Waiters poll and are not served in order. These locks
 // and the advisory locks of package pgbackend do not exclude each other.
 //

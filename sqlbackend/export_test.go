@@ -1,6 +1,17 @@
 package sqlbackend
 
+import "context"
+
 // Store exposes the table to tests.
 type Store = store
 
 func (b *Backend) Store() *Store { return b.store }
+
+// QueryValue runs a statement in the Backend's pool, and returns its first value, or "" if it has none.
+func (b *Backend) QueryValue(ctx context.Context, statement string) (string, error) {
+	rows, err := run(ctx, b.store.pool, reading, func(c session) ([][]string, error) { return c.texts(statement) })
+	if len(rows) == 0 {
+		return "", err
+	}
+	return rows[0][0], err
+}

@@ -142,8 +142,8 @@ const maxRollbacks = 10
 // the caller. An error matches locker.ErrRefused if send cannot have had any effect.
 //
 // After a connection fails or finds the server read-only, send is repeated once on a new one, which may
-// reach the new primary. The application's pool cannot be
-// emptied, so there it is repeated once for each connection that may have failed in the same way.
+// reach the new primary. The application's pool cannot be emptied, so there it is repeated once for each
+// connection that may have failed in the same way.
 //
 // The server ends a lock wait in less than half of the time that a call may take, so send is also
 // repeated once after that. A batch is not, because it would block its other rows again.
@@ -203,7 +203,7 @@ func try[T any](ctx context.Context, p *pool, priority priority, send func(sessi
 		conn, err := p.connect(detached)
 		if err == nil {
 			if decided.CompareAndSwap(false, true) {
-				f := &flight{tag: p.tag + strconv.Itoa(slot) + " */ ", sent: time.Now(), abort: abort}
+				f := &flight{tag: p.tagFor(conn, slot), sent: time.Now(), abort: abort}
 				untrack := p.track(f)
 				result, err = send(session{detached, conn, f.tag})
 				untrack()
@@ -225,6 +225,19 @@ func try[T any](ctx context.Context, p *pool, priority priority, send func(sessi
 	case <-ctx.Done():
 		return zero, decided.Swap(true), ctx.Err()
 	}
+}
+
+// tagFor returns a tag that no other statement in flight has. If possible it belongs to the connection,
+// so that a statement that is prepared there keeps its text.
+func (p *pool) tagFor(conn *sql.Conn, slot int) string {
+	id := strconv.Itoa(slot)
+	_ = conn.Raw(func(driverConn any) error { // if conn is closed, the statement says so
+		if numbered, ok := driverConn.(interface{ Number() int64 }); ok {
+			id = "c" + strconv.FormatInt(numbered.Number(), 10)
+		}
+		return nil
+	})
+	return p.tag + id + " */ "
 }
 
 func (p *pool) take(ctx context.Context, priority priority) (slot int, free func(), err error) {

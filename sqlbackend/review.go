@@ -51,7 +51,7 @@ func (s *store) review(ctx context.Context) ([]locker.Finding, error) {
 	findings := []locker.Finding{
 		persistence,
 		permissions,
-		{Topic: "pooler", Message: "table locks use no session state, so a pooler is safe"},
+		{Topic: "pooler", Message: "table locks need no session state, so a pooler is safe"},
 		{Topic: "replicas", Message: "not examined: a failover keeps locks only if replication is synchronous"},
 	}
 	if s.postgresSays(ctx, "SELECT count(*) > 1 FROM pg_class WHERE relname = 'locker_guards'") {

@@ -34,6 +34,8 @@ type connector struct {
 
 	limitLockWait  bool // the URL does not set lock_timeout
 	probed, direct atomic.Bool
+	unprepared     atomic.Bool  // see preparingConn
+	numbered       atomic.Int64 // how many of those there have been
 }
 
 // connecting is a context key that tells a new connection from a cancel request.
@@ -44,6 +46,7 @@ func newConnector(config pgx.ConnConfig) *connector {
 	c.lifetime, c.cancel = context.WithCancel(context.Background())
 	config.DialFunc = c.dial
 	c.limitLockWait = config.RuntimeParams["lock_timeout"] == "" && !strings.Contains(config.RuntimeParams["options"], "lock_timeout")
+	c.unprepared.Store(config.DefaultQueryExecMode != pgx.QueryExecModeCacheStatement) // the URL's choice
 	if config.DefaultQueryExecMode != pgx.QueryExecModeSimpleProtocol {
 		config.DefaultQueryExecMode = pgx.QueryExecModeExec
 	}
@@ -88,10 +91,7 @@ func (c *connector) Connect(ctx context.Context) (driver.Conn, error) {
 		conn, err := c.hosts[host].Connect(context.WithValue(ctx, connecting{}, true))
 		if err == nil {
 			c.first.Store(host)
-			if direct, ok := conn.(*stdlib.Conn); ok && c.limitLockWait && !c.direct.Load() {
-				conn = pooledConn{direct}
-			}
-			return conn, nil
+			return c.wrap(conn), nil
 		}
 		c.first.CompareAndSwap(host, (host+1)%n)
 		if errors.Is(err, pgconn.ErrReadOnlyConnection) {
@@ -100,6 +100,21 @@ func (c *connector) Connect(ctx context.Context) (driver.Conn, error) {
 		errs = append(errs, err)
 	}
 	return nil, errors.Join(errs...)
+}
+
+// wrap fits a new connection to what is at its other end.
+func (c *connector) wrap(conn driver.Conn) driver.Conn {
+	plain, ok := conn.(*stdlib.Conn)
+	switch {
+	case ok && c.direct.Load():
+		return &preparingConn{
+			Conn: plain, number: c.numbered.Add(1), unprepared: &c.unprepared,
+			uses: map[string]int{}, names: map[string]string{},
+		}
+	case ok && c.limitLockWait:
+		return pooledConn{plain}
+	}
+	return conn
 }
 
 func (c *connector) setUp(ctx context.Context, conn *pgx.Conn) error {
@@ -115,16 +130,16 @@ func (c *connector) setUp(ctx context.Context, conn *pgx.Conn) error {
 	return err
 }
 
-// probe detects a pooler on the first connection. A pooler announces a process ID of its own.
+// probe detects a pooler on the first connection.
 func (c *connector) probe(ctx context.Context, conn *pgx.Conn) error {
 	if c.probed.Load() {
 		return nil
 	}
-	var pid uint32
-	if err := conn.QueryRow(ctx, "SELECT pg_backend_pid()").Scan(&pid); err != nil {
+	direct, err := isDirect(ctx, conn)
+	if err != nil {
 		return err
 	}
-	c.direct.Store(pid == conn.PgConn().PID())
+	c.direct.Store(direct)
 	c.probed.Store(true)
 	return nil
 }

@@ -30,16 +30,21 @@ func (c pooledConn) QueryContext(ctx context.Context, query string, args []drive
 }
 
 func (c pooledConn) send(ctx context.Context, query string, args []driver.NamedValue) (*result, error) {
+	// The simple protocol joins a batch into one text, which must start with the statement's tag.
+	return sendAfter(ctx, c.Conn.Conn(), leadingComment.FindString(query)+limitLockWait, query, args)
+}
+
+// sendAfter sends setUp and then query, in one transaction and one round trip.
+func sendAfter(ctx context.Context, conn *pgx.Conn, setUp, query string, args []driver.NamedValue) (*result, error) {
 	values := make([]any, len(args))
 	for i, arg := range args {
 		values[i] = arg.Value
 	}
 	var batch pgx.Batch
 	r := new(result)
-	// The simple protocol joins a batch into one text, which must start with the statement's tag.
-	batch.Queue(leadingComment.FindString(query) + limitLockWait)
+	batch.Queue(setUp)
 	batch.Queue(query, values...).Query(r.read)
-	return r, c.Conn.Conn().SendBatch(ctx, &batch).Close()
+	return r, conn.SendBatch(ctx, &batch).Close()
 }
 
 // result is a complete reply.

@@ -79,17 +79,18 @@ func checkFiles(t *testing.T) {
 	}
 }
 
-// check fits PostgreSQL's default connection limit, and leaves no lasting keys on Redis.
+// check passes on PostgreSQL, and leaves no lasting keys on Redis. The default of --at-once would take
+// minutes longer. TestCheckLeavesHalfOfTheConnections covers its limit.
 func TestCheckOnServers(t *testing.T) {
 	servertest.Long(t)
 	check := func(t *testing.T, url string) {
 		t.Parallel()
-		s := prepare(t, "/unused", "check", "--ttl", "1s", url)
+		s := prepare(t, "/unused", "check", "--ttl", "1s", "--at-once", "12", url)
 		s.Env = append(s.Env, "CI=true")
 		s.begin()
 		select {
 		case <-s.done:
-		case <-time.After(6 * time.Minute):
+		case <-time.After(4 * time.Minute):
 		}
 		s.ends(0, ` 0 failed, `)
 		// A check that was repeated after a stall names the source of its failure.
@@ -99,7 +100,7 @@ func TestCheckOnServers(t *testing.T) {
 		}
 	}
 	t.Run("postgres", func(t *testing.T) {
-		check(t, servertest.Postgres(t, servertest.PostgresOptions{Private: true, Args: []string{"-c", "max_connections=100"}}).URL)
+		check(t, servertest.Postgres(t, servertest.PostgresOptions{Private: true, Args: []string{"-c", "max_connections=400"}}).URL)
 	})
 	t.Run("redis", func(t *testing.T) {
 		server := servertest.Redis(t, servertest.RedisOptions{Private: true})

@@ -62,10 +62,12 @@ func (b *Backend) transfer(ctx context.Context, from locker.Lease, r *request) e
 		return queue.ErrGone
 	}
 	e := holders[0]
-	moved := r.lease != nil && e.Lease == r.lease.ID
-	if e.Shared || uint64(e.Revision) != from.Token || e.ID != from.ID && e.ID != r.ID {
+	sameGrant := !e.Shared && uint64(e.Revision) == from.Token
+	heldByEither := e.ID == from.ID || e.ID == r.ID
+	if !sameGrant || !heldByEither {
 		return queue.ErrGone
 	}
+	moved := r.lease != nil && e.Lease == r.lease.ID // by an earlier call
 	if !moved {
 		if err := b.move(ctx, e, r); err != nil {
 			return err

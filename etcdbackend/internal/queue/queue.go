@@ -165,8 +165,9 @@ func (s *Store) position(resp *clientv3.TxnResponse, t *Ticket, ahead []*mvccpb.
 	return p
 }
 
-// Moved reports whether t or the entry ahead of it has left the queue or changed hands. It clears pos.Holder if that
-// entry has left. Its cost does not depend on the length of the queue, and it writes nothing.
+// Moved reports whether t or the entry ahead of it has left the queue or changed hands. It clears
+// pos.Holder if that entry has. Its cost does not depend on the length of the queue, and it writes
+// nothing.
 func (s *Store) Moved(ctx context.Context, t *Ticket, pos *Position) (bool, error) {
 	entries := []*Entry{&t.Entry, &pos.Ahead}
 	if pos.Holder.Key != "" && !pos.Next() {

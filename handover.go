@@ -117,9 +117,10 @@ func (l *Lock) leaveTo(ctx context.Context, to Request) error {
 // if the ticket has been used, has expired, was broken, or belongs to another server or prefix. Nothing
 // has changed then.
 //
-// Attach never waits for another holder. It retries an outage for as long as [WithWait] allows, or else
-// for the release timeout. If it then fails, the outcome is unknown: the ticket may be used up, and the
-// key is then free after one TTL. Until then, the same Client can still attach it.
+// Attach never waits for another holder. It retries an outage for the release timeout, or for as long
+// as [WithWait] allows if that is longer. If it then fails, or ctx ends first, the outcome is unknown:
+// the ticket may be used up, and the key is then free after one TTL. Until then, the same Client can
+// still attach it.
 func (c *Client) Attach(ctx context.Context, t Ticket, opts ...Option) (*Lock, error) {
 	s, err := with(c.defaults, opts)
 	if err != nil {
@@ -171,12 +172,13 @@ var errTicketGone = fmt.Errorf("the ticket has been used, has expired, or belong
 
 // takeOver transfers a ticket's lease to a new Lock.
 func (c *Client) takeOver(ctx context.Context, t ticket.Fields, s *settings) (*Lock, error) {
-	wait := within(ctx, c.ctx, cmp.Or(s.wait, s.releaseTimeout))
+	wait := within(ctx, c.ctx, max(s.wait, s.releaseTimeout)) // giving up sooner would waste the ticket
 	defer wait.end()
 	req := s.request(t.Key, string(c.unsettled.take(t)))
 	turn, _ := c.queue.try(t.Key, false) // without it, a local waiter is already at the server
 	l := newLock(ctx, c, s, req, turn)
-	if l.key = t.Key; s.permits > 1 {
+	l.key = t.Key
+	if s.permits > 1 {
 		l.key, l.slot = splitSlotKey(t.Key)
 	}
 	req.Lost = l.lostByBackend

@@ -133,6 +133,16 @@ func TestHandoverSurvivesLostReplies(t *testing.T) {
 	}
 }
 
+// A Client's wait is meant for other holders, and may be far shorter than the timeout of a request.
+func TestShortWaitDoesNotWasteATicket(t *testing.T) {
+	bubble(t, func(t *testing.T) {
+		s, c := setupTransfers(t)
+		ticket := detach(t, acquire(t, c), time.Hour)
+		s.on("transfer", first(swallowed))
+		attach(t, c, ticket, locker.WithWait(10*time.Millisecond))
+	})
+}
+
 func TestAttachResumesAfterAnOutage(t *testing.T) {
 	bubble(t, func(t *testing.T) {
 		s, c := setupTransfers(t)

@@ -44,30 +44,47 @@ var errStepRuns = errors.New("another step has the lock")
 // underTicket is like [locker.Client.DoAll] for the lock of j.ticket. Afterwards it detaches the lock
 // again, so that the same ticket serves the next step.
 func (j *job) underTicket(ctx context.Context, client *locker.Client, work func(context.Context, map[string]*locker.Lock) error) error {
-	held, err := j.awaitTicket(ctx, client.Locker())
-	if err != nil {
-		return err
-	}
-	current := ticket.Fields{Key: held.Key, Token: held.Token, ID: ticket.ID(held.ID)}
-	return client.DoAttached(ctx, locker.Ticket(current.String()), func(ctx context.Context, lock *locker.Lock) error {
-		err := work(ctx, map[string]*locker.Lock{j.key: lock})
-		if lock.Err() != nil {
+	deadline := time.Now().Add(j.wait)
+	tried := ""
+	for {
+		held, err := j.awaitTicket(ctx, client.Locker(), deadline)
+		if err != nil {
 			return err
 		}
-		rest := min(max(held.Remaining, j.ttl), locker.MaxTTL)
-		if _, detachErr := lock.Detach(ctx, rest); detachErr != nil && !errors.Is(detachErr, locker.ErrLost) {
-			warn("the lock was not kept for the next step: %s", describe(detachErr))
+		current := ticket.Fields{Key: held.Key, Token: held.Token, ID: ticket.ID(held.ID)}
+		attached := false
+		err = client.DoAttached(ctx, locker.Ticket(current.String()), func(ctx context.Context, lock *locker.Lock) error {
+			attached = true
+			err := work(ctx, map[string]*locker.Lock{j.key: lock})
+			j.keepForNextStep(ctx, lock, held.Remaining)
+			return err
+		})
+		// Another step may have attached the lock first. The next look tells that from its end.
+		maybeOvertaken := !attached && errors.Is(err, locker.ErrLost) && held.ID != tried
+		if !maybeOvertaken {
+			return err
 		}
-		return err
-	})
+		tried = held.ID
+	}
+}
+
+// keepForNextStep detaches a valid lock for the rest of its hold, and for at least one TTL.
+func (j *job) keepForNextStep(ctx context.Context, lock *locker.Lock, rest time.Duration) {
+	if lock.Err() != nil {
+		return
+	}
+	_, err := lock.Detach(ctx, min(max(rest, j.ttl), locker.MaxTTL))
+	if err != nil && !errors.Is(err, locker.ErrLost) { // the caller reports a loss
+		warn("the lock was not kept for the next step: %s", describe(err))
+	}
 }
 
 // ticketPoll is how often a run with --wait looks whether another step has ended.
 const ticketPoll = 500 * time.Millisecond
 
-// awaitTicket returns the lock of j.ticket once no other step has it. Only --wait makes it wait.
-func (j *job) awaitTicket(ctx context.Context, l locker.Locker) (locker.Holding, error) {
-	for deadline := time.Now().Add(j.wait); ; {
+// awaitTicket returns the lock of j.ticket once no other step has it. It looks at least once.
+func (j *job) awaitTicket(ctx context.Context, l locker.Locker, deadline time.Time) (locker.Holding, error) {
+	for {
 		looking, cancel := context.WithTimeout(ctx, serverTimeout)
 		held, err := findTicket(looking, l, *j.ticket)
 		cancel()

@@ -28,7 +28,7 @@ func ExampleLock_Detach() {
 	defer api.Close()
 	defer worker.Close()
 	var message locker.Ticket
-	enqueue := func(ticket locker.Ticket) error { message = ticket; return nil }
+	enqueue := func(ticket locker.Ticket) error { message = ticket; return nil } //nolint:unparam // a real queue can fail
 	ship := func(_ context.Context, token uint64) error {
 		fmt.Println("shipping with token", token)
 		return nil
@@ -39,7 +39,7 @@ func ExampleLock_Detach() {
 		if err != nil {
 			return err
 		}
-		defer lock.Release(ctx) // does nothing after Detach
+		defer func() { _ = lock.Release(ctx) }() // does nothing after Detach
 		ticket, err := lock.Detach(ctx, time.Hour)
 		if err != nil {
 			return err
@@ -88,7 +88,7 @@ func ExampleClient_Attach() {
 	if err != nil {
 		log.Fatal(err)
 	}
-	defer lock.Release(ctx)
+	defer func() { _ = lock.Release(ctx) }()
 	fmt.Println(lock.Key(), time.Until(lock.Deadline()) > 30*time.Minute)
 	// Output: import true
 }

@@ -116,6 +116,7 @@ func runScenarios(t *testing.T, s store, first, second version) {
 		t.Run(scenario.name, func(t *testing.T) { scenario.run(t, first.start(t, s), second.start(t, s)) })
 	}
 	t.Run("queue", func(t *testing.T) { testQueue(t, s, first, second) })
+	t.Run("handover", func(t *testing.T) { testHandover(t, s, current, old) })
 	t.Run("slot-keys", func(t *testing.T) { testSlotKeys(t, current.start(t, s), old.start(t, s)) })
 	if min(first.format, second.format) >= 2 {
 		t.Run("permits", func(t *testing.T) { testPermits(t, first.start(t, s), second.start(t, s)) })

@@ -117,15 +117,22 @@ func (b *benchmark) forget(ctx context.Context) error {
 	if len(b.used) == 0 {
 		return nil
 	}
-	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), serverTimeout)
+	ctx = context.WithoutCancel(ctx)
+	opening, cancel := context.WithTimeout(ctx, serverTimeout)
 	defer cancel()
-	client, err := locker.Open(ctx, b.url)
+	client, err := locker.Open(opening, b.url)
 	if err != nil {
 		return err
 	}
 	defer client.Close()
 	for key := range b.used {
-		if err := forget(ctx, client.Locker(), key); err != nil {
+		forgetting, cancel := context.WithTimeout(ctx, serverTimeout)
+		err := forgetOnceFree(forgetting, client.Locker(), key)
+		cancel()
+		if errors.Is(err, errKept) {
+			return nil
+		}
+		if err != nil {
 			return err
 		}
 	}

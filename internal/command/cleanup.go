@@ -127,7 +127,13 @@ func removeKey(ctx context.Context, admin locker.Locker, breaker locker.Breaker,
 	if err != nil && !errors.Is(err, locker.ErrLost) {
 		return err
 	}
-	for { // killed waiters stay in the queue for a few seconds
+	return forgetOnceFree(ctx, admin, key)
+}
+
+// forgetOnceFree deletes a key's record, if the backend keeps any that it can delete. It waits for killed
+// waiters, which stay in the queue for a few seconds.
+func forgetOnceFree(ctx context.Context, admin locker.Locker, key string) error {
+	for {
 		err := forget(ctx, admin, key)
 		if errors.Is(err, errors.ErrUnsupported) {
 			return nil

@@ -5,10 +5,10 @@ import (
 	"errors"
 	"sync"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/locker/locker"
+	"github.com/locker/locker/internal/faketime"
 	"github.com/locker/locker/internal/servertest"
 	"github.com/locker/locker/internal/ticket"
 	"github.com/locker/locker/membackend"
@@ -30,7 +30,7 @@ func (o overtaken) Inspect(ctx context.Context, key string) (locker.Holding, err
 // Two steps see the lock detached, and the other one attaches it first.
 func TestStepIsOvertaken(t *testing.T) {
 	for wait, want := range map[time.Duration]error{0: errStepRuns, time.Minute: nil} {
-		synctest.Test(t, func(t *testing.T) {
+		faketime.Test(t, func(t *testing.T) {
 			ctx, memory := t.Context(), membackend.New()
 			defer memory.Close()
 			other, err := locker.New(memory)

@@ -9,6 +9,7 @@ import (
 	"github.com/google/uuid"
 
 	"github.com/locker/locker/internal/clock"
+	"github.com/locker/locker/internal/pace"
 )
 
 // Acquire waits for the lock and renews it until [Lock.Release]. Most programs should use [Client.Do].
@@ -101,9 +102,6 @@ func (c *Client) await(ctx context.Context, key string, s *settings) (l *Lock, e
 	}
 }
 
-// hangs is how long a failed request must have taken for the server to count as unresponsive.
-const hangs = time.Second
-
 // attempt waits for a slot's turn in this process and then at the server, until wait is done.
 // A plain lock is slot 0. The lock keeps the values of ctx.
 func (c *Client) attempt(ctx, wait context.Context, name string, slot int, s *settings) (*Lock, error) {
@@ -127,7 +125,7 @@ func (c *Client) attempt(ctx, wait context.Context, name string, slot int, s *se
 		return l, nil
 	}
 
-	hung := time.Since(start) > hangs && !errors.Is(err, ErrHeld)
+	hung := time.Since(start) > pace.Silence && !errors.Is(err, ErrHeld)
 	if hung && errors.Is(err, context.DeadlineExceeded) {
 		err = unavailable(err) // a wait that had a reply would match ErrHeld
 	}

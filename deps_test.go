@@ -16,10 +16,12 @@ import (
 const self = "github.com/locker/locker"
 
 // importRules lists what the packages in each directory tree may import, besides the standard
-// library and the same tree: packages of this module by path, and other modules by name. An entry
-// that ends in a slash allows a whole tree. The nearest enclosing rule applies.
+// library, internal/pace and the same tree: packages of this module by path, and other modules by
+// name. An entry that ends in a slash allows a whole tree. The nearest enclosing rule applies.
 var importRules = map[string][]string{
 	".": {"internal/clock", "internal/ticket", "internal/locklog", "internal/lockurl", "internal/polling", "internal/renewal", "github.com/google/uuid"},
+
+	"internal/pace": {},
 
 	"internal/renewal": {},
 
@@ -154,7 +156,7 @@ func TestImports(t *testing.T) {
 func importRule(name string) ([]string, bool) {
 	for dir := name; ; dir = path.Dir(dir) {
 		if allowed, ok := importRules[dir]; ok {
-			return append([]string{dir + "/"}, allowed...), true
+			return append([]string{dir + "/", "internal/pace"}, allowed...), true
 		}
 		if !strings.Contains(dir, "/") {
 			return nil, false

@@ -7,6 +7,8 @@ import (
 	"slices"
 	"sync"
 	"time"
+
+	"github.com/locker/locker/internal/pace"
 )
 
 // MaxKeys is the largest number of distinct keys that [Client.DoAll] accepts.
@@ -156,7 +158,7 @@ func (set *lockSet) tryAll(keys []string, s *settings) error {
 		if s.noWait && kept > 0 {
 			// Another DoAll may have failed on a key of this one, and is about to release the held
 			// key. Without a pause, neither would run.
-			sleep(set.ctx, minRetryDelay+2*took)
+			pace.Sleep(set.ctx, outageBackoff.Min+2*took)
 		}
 	case errors.Is(err, ErrUnavailable) && !s.noWait && time.Now().Before(set.deadline) && set.ctx.Err() == nil:
 	default:

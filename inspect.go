@@ -7,6 +7,8 @@ import (
 	"fmt"
 	"iter"
 	"time"
+
+	"github.com/locker/locker/internal/pace"
 )
 
 // inspectTimeout limits one poll, so that a server that hangs is noticed.
@@ -69,7 +71,7 @@ func (c *Client) Watch(ctx context.Context, key string, every time.Duration) ite
 		watch := within(ctx, c.ctx, 0)
 		defer watch.end()
 		var last *Holding
-		for ok := err == nil; ok; ok = sleep(watch, cmp.Or(every, time.Second)) {
+		for ok := err == nil; ok; ok = pace.Sleep(watch, cmp.Or(every, time.Second)) {
 			now, err := c.poll(ctx, key)
 			switch {
 			case watch.Err() != nil:

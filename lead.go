@@ -79,7 +79,7 @@ func (c *Client) campaign(ctx context.Context, key string, fn func(context.Conte
 				return err
 			}
 			working = true
-			if time.Since(lock.acquired) > maxRetryDelay {
+			if time.Since(lock.acquired) > outageBackoff.Max {
 				retries = 0
 			}
 		case ctx.Err() != nil:

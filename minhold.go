@@ -4,6 +4,8 @@ import (
 	"context"
 	"errors"
 	"time"
+
+	"github.com/locker/locker/internal/pace"
 )
 
 // WithMinHold keeps a lock for at least d after it was granted, even if it is released earlier, so
@@ -53,7 +55,7 @@ func (l *Lock) renewUntil(until time.Time) {
 	defer l.releaseAt(until)
 	period := l.lease.TTL / 3
 	delay := time.Until(l.lease.Start.Add(period))
-	for l.expiry().Before(until) && sleep(l.client.closing, delay) {
+	for l.expiry().Before(until) && pace.Sleep(l.client.closing, delay) {
 		call := within(context.WithoutCancel(l.ctx), l.client.closing, period)
 		err := l.prolong(call, l.lease.TTL)
 		call.end()

@@ -5,17 +5,16 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"math/rand/v2"
 	"net"
 	"sync"
 	"time"
+
+	"github.com/locker/locker/internal/pace"
 )
 
-// The range of the backoff between attempts during an outage, before jitter.
-const (
-	minRetryDelay = 50 * time.Millisecond
-	maxRetryDelay = time.Second
-)
+// outageBackoff spaces the attempts during an outage. It starts low because most outages are brief,
+// and stops at a second so that a recovery is soon noticed.
+var outageBackoff = pace.Backoff{Min: 50 * time.Millisecond, Max: time.Second}
 
 // WithConnectWait makes [Open] retry for up to d while the server is unavailable, as it is when it is
 // still starting. Bad credentials and bad URLs fail at once. Other calls ignore this option.
@@ -48,25 +47,7 @@ func connect(ctx context.Context, rawURL string, s *settings) (Locker, error) {
 
 // pause waits before a retry. It returns false if ctx is done first.
 func pause(ctx context.Context, failures int) bool {
-	return sleep(ctx, backoff(minRetryDelay, maxRetryDelay, failures))
-}
-
-// backoff returns a delay that doubles with each failure from least to most, with 50% jitter so
-// that clients do not retry in step.
-func backoff(least, most time.Duration, failures int) time.Duration {
-	d := min(least<<min(failures, 8), most)
-	return d/2 + rand.N(d+1)
-}
-
-// sleep waits for d. It returns false if ctx is done first.
-func sleep(ctx context.Context, d time.Duration) bool {
-	timer := time.NewTimer(d)
-	defer timer.Stop()
-	select {
-	case <-timer.C:
-	case <-ctx.Done():
-	}
-	return ctx.Err() == nil
+	return pace.Sleep(ctx, pace.Jitter(outageBackoff.Delay(failures)))
 }
 
 // markOutage makes a network error match ErrUnavailable, for backends that do not do so themselves.
@@ -125,7 +106,7 @@ func (o *lastOutage) record(err error) {
 func (o *lastOutage) explain(err error) error {
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	recent := o.err != nil && time.Since(o.at) < 2*maxRetryDelay+hangs
+	recent := o.err != nil && time.Since(o.at) < 2*outageBackoff.Max+pace.Silence
 	if !recent || errors.Is(err, ErrHeld) || errors.Is(err, ErrUnavailable) {
 		return err
 	}

@@ -4,6 +4,8 @@ import (
 	"context"
 	"errors"
 	"time"
+
+	"github.com/locker/locker/internal/pace"
 )
 
 // awaitPermit is like attempt for any one of the key's slots. It tries the slots that the semaphore
@@ -22,7 +24,7 @@ func (c *Client) awaitPermit(ctx, wait context.Context, key string, s *settings)
 		case err == nil:
 		case wait.Err() != nil:
 			err = sem.explain(err)
-		case errors.Is(err, ErrUnavailable) && time.Since(start) > hangs:
+		case errors.Is(err, ErrUnavailable) && time.Since(start) > pace.Silence:
 			sem.disperse()
 		}
 		return l, err

@@ -5,6 +5,8 @@ import (
 	"errors"
 	"fmt"
 	"time"
+
+	"github.com/locker/locker/internal/pace"
 )
 
 // Release gives up the lock. It uses only the values of ctx, so it works after ctx is canceled.
@@ -147,6 +149,7 @@ func (l *Lock) gone() {
 func (c *Client) release(ctx context.Context, lease Lease, s *settings) error {
 	over, _ := ctx.Deadline()
 	values := context.WithoutCancel(ctx) // a call with one deadline costs less than one with two
+	backoff := pace.Backoff{Min: s.releaseTimeout / 500, Max: s.releaseTimeout / 8}
 	for try := 0; ; try++ {
 		call := within(values, nil, s.releaseTimeout/3)
 		if over.Before(call.deadline) {
@@ -164,11 +167,10 @@ func (c *Client) release(ctx context.Context, lease Lease, s *settings) error {
 		case errors.Is(err, ErrLost), errors.Is(err, ErrClosed), errors.Is(err, errors.ErrUnsupported):
 			return err
 		}
-		pause := backoff(s.releaseTimeout/500, s.releaseTimeout/8, try)
+		pause := pace.Jitter(backoff.Delay(try))
 		if time.Until(over) <= pause {
 			return err
 		}
-		timer := time.NewTimer(pause)
-		<-timer.C
+		pace.Sleep(context.Background(), pause) // a release outlives its caller
 	}
 }

@@ -9,6 +9,8 @@ import (
 	"slices"
 	"sync"
 	"time"
+
+	"github.com/locker/locker/internal/pace"
 )
 
 const noSlot = -1
@@ -230,7 +232,7 @@ func (sem *semaphore) missed(w *permitWaiter, took time.Duration) {
 func (sem *semaphore) disperse() {
 	sem.mu.Lock()
 	defer sem.mu.Unlock()
-	if time.Since(sem.dispersedAt) < hangs {
+	if time.Since(sem.dispersedAt) < pace.Silence {
 		return
 	}
 	sem.dispersedAt = time.Now()
@@ -252,7 +254,7 @@ func (sem *semaphore) explain(err error) error {
 	switch {
 	case errors.Is(err, ErrUnavailable), errors.Is(err, ErrHeld), sem.heldAt.IsZero():
 		return err
-	case errors.Is(err, context.DeadlineExceeded) && time.Since(sem.heldAt) > sem.pollInterval()+2*hangs:
+	case errors.Is(err, context.DeadlineExceeded) && time.Since(sem.heldAt) > sem.pollInterval()+2*pace.Silence:
 		return unavailable(err)
 	}
 	return fmt.Errorf("%w: %w", err, &HeldError{Key: sem.key})

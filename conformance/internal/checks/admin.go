@@ -91,7 +91,7 @@ func inspects(t *trial) {
 	}
 
 	free("before the first grant")
-	lease := t.acquire(l, key, ttl(long), labelled("first"))
+	lease := t.acquire(l, key, ttl(t.long), labelled("first"))
 	held("after a grant", lease, "first", 0)
 	waiting := t.queueUp(observer, net, observer, key, 1)
 	held("while another waits", lease, "first", 1)
@@ -119,7 +119,7 @@ func lists(t *trial) {
 	leases := make([]locker.Lease, many)
 	label := func(i int) string { return fmt.Sprint("holder ", i) }
 	t.parallel(many, func(i int) {
-		leases[i] = t.acquire(l, t.key(fmt.Sprint(i)), ttl(long), labelled(label(i)))
+		leases[i] = t.acquire(l, t.key(fmt.Sprint(i)), ttl(t.long), labelled(label(i)))
 		if i%2 == 1 {
 			t.release(l, leases[i])
 		}
@@ -209,7 +209,7 @@ func breaks(t *trial) {
 
 	// Repeat this without a Client, for a caller that has not noticed the loss.
 	l, _ := t.open()
-	lease := t.acquire(l, key, ttl(long))
+	lease := t.acquire(l, key, ttl(t.long))
 	t.journal.revoke(key)
 	if err := breaking(key, lease.Token); err != nil {
 		t.Fatalf(Liveness, "Break with the holder's token: %v", err)
@@ -230,15 +230,15 @@ func lostIsCalledOnce(t *trial) {
 	counted := func(i int) func(*locker.Request) {
 		return func(req *locker.Request) { req.Lost = func(locker.Reason) { calls[i].Add(1) } }
 	}
-	released := t.acquire(l, t.key("released"), ttl(long), counted(0))
-	neighbour := t.acquire(l, t.key("neighbour"), ttl(long), counted(1))
+	released := t.acquire(l, t.key("released"), ttl(t.long), counted(0))
+	neighbour := t.acquire(l, t.key("neighbour"), ttl(t.long), counted(1))
 	if _, err := l.Acquire(t.ctx, t.request(neighbour.Key, noWait, counted(2))); !errors.Is(err, locker.ErrHeld) {
 		t.Errorf(t.journal.classify(neighbour.Key), "Acquire of a held key returned %v, want ErrHeld", err)
 	}
 	expired := t.acquire(l, t.key("expired"), counted(3))
 	t.release(l, released)
 	if t.Expire != nil {
-		evicted := t.acquire(l, t.key("evicted"), ttl(long), counted(4))
+		evicted := t.acquire(l, t.key("evicted"), ttl(t.long), counted(4))
 		t.expire(evicted)
 		if t.caps.ReportsLoss {
 			t.eventually(t.soon(), "Request.Lost is called for a revoked lease", func() bool { return calls[4].Load() > 0 })
@@ -250,7 +250,7 @@ func lostIsCalledOnce(t *trial) {
 			}
 		}
 		// The next lease on the key must not trigger the old callback.
-		t.release(observer, t.acquire(observer, evicted.Key, ttl(long)))
+		t.release(observer, t.acquire(observer, evicted.Key, ttl(t.long)))
 	} else {
 		t.lacks("Expire")
 	}

@@ -66,8 +66,8 @@ func TestDisconnectDoesNotExcuseARepeatedToken(t *testing.T) {
 	saw(t, s.once(t.Context(), check{run: func(t *trial) {
 		first, net := t.open()
 		second, _ := t.open()
-		t.release(first, t.acquire(first, t.key(""), ttl(long)))
+		t.release(first, t.acquire(first, t.key(""), ttl(t.long)))
 		net.Reset()
-		t.acquire(second, t.key(""), ttl(long))
+		t.acquire(second, t.key(""), ttl(t.long))
 	}}), Failed, "a token that did not increase")
 }

@@ -61,7 +61,7 @@ func (t *trial) batchInspection(l, observer locker.Locker, key string) func(when
 		keys[i] = key + "#" + strconv.Itoa(i)
 	}
 	const place, other = 40, 7
-	keys[place], want[other] = key, t.acquire(l, keys[other], ttl(long)).Token
+	keys[place], want[other] = key, t.acquire(l, keys[other], ttl(t.long)).Token
 	return func(when string, token uint64) {
 		want[place] = token
 		if got, err := inspector.InspectTokens(t.ctx, keys); err != nil || !slices.Equal(got, want) {
@@ -88,14 +88,14 @@ func extendBatch(t *trial) {
 	limit := t.batchLimit(l)
 
 	expired := t.acquire(l, t.key("expired"))
-	released, superseded := t.acquire(l, t.key("released"), ttl(long)), t.acquire(l, t.key("superseded"))
+	released, superseded := t.acquire(l, t.key("released"), ttl(t.long)), t.acquire(l, t.key("superseded"))
 	t.release(l, released)
 	t.release(l, superseded)
-	successor := t.acquire(other, superseded.Key, ttl(long))
+	successor := t.acquire(other, superseded.Key, ttl(t.long))
 	replaced := t.acquire(l, t.key("0"))
 	t.release(l, replaced) // the first held lease takes the same key
 	held := make([]locker.Lease, t.many(60))
-	t.parallel(len(held), func(i int) { held[i] = t.acquire(l, t.key(strconv.Itoa(i)), ttl(long)) })
+	t.parallel(len(held), func(i int) { held[i] = t.acquire(l, t.key(strconv.Itoa(i)), ttl(t.long)) })
 	t.pass(time.Until(expired.Start.Add(t.freed() - t.TTL/4)))
 	short := []locker.Lease{t.acquire(l, t.key("short")), t.acquire(l, t.key("short too"))}
 	t.pass(t.TTL / 4)
@@ -106,7 +106,7 @@ func extendBatch(t *trial) {
 	for chunk := range slices.Chunk(batch, limit) {
 		for i, r := range t.sendBatch(t.ctx, l, chunk) {
 			isLost := slices.ContainsFunc(lost, func(l locker.Lease) bool { return l.ID == chunk[i].ID })
-			if t.verifyRenewal(chunk[i], r, isLost) && r.Lease.TTL < long {
+			if t.verifyRenewal(chunk[i], r, isLost) && r.Lease.TTL < t.long {
 				renewed = append(renewed, r.Lease)
 			}
 		}

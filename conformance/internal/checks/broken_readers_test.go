@@ -47,7 +47,7 @@ func changesRequests(change func(*locker.Request)) fault {
 
 func waitingWriterLasts(req *locker.Request) {
 	if !req.Shared && !req.NoWait {
-		req.TTL = long
+		req.TTL = longTTL
 	}
 }
 
@@ -164,7 +164,7 @@ func renewEachOther(f *faulty, readers *readerSet) {
 
 func lastReaderSetsExpiry(f *faulty, readers *readerSet) {
 	f.acquire = func(ctx context.Context, req locker.Request) (locker.Lease, error) {
-		if req.Shared && req.TTL < long {
+		if req.Shared && req.TTL < longTTL {
 			setExpiry(ctx, f, readers, req.Key, req.TTL)
 		}
 		return f.Locker.Acquire(ctx, req)

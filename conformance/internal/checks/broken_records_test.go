@@ -114,7 +114,7 @@ func (c *recordClient) ClaimRecord(ctx context.Context, key string, token uint64
 	}
 	switch c.bug {
 	case recordTakesLock:
-		_, _ = c.Acquire(ctx, locker.Request{Key: key, ID: word(8), TTL: long, NoWait: true})
+		_, _ = c.Acquire(ctx, locker.Request{Key: key, ID: word(8), TTL: longTTL, NoWait: true})
 	case recordExpires:
 		time.AfterFunc(400*time.Millisecond, func() {
 			c.server.mu.Lock()

@@ -106,8 +106,8 @@ func waitBound(t *trial) {
 		var took []time.Duration
 		answered, unaware := 0, 0
 		for try := range tries {
-			req := t.request(t.key(fmt.Sprint(what, " ", try)), ttl(long))
-			lease := t.acquire(holder, req.Key, ttl(long))
+			req := t.request(t.key(fmt.Sprint(what, " ", try)), ttl(t.long))
+			lease := t.acquire(holder, req.Key, ttl(t.long))
 			before := net.Stats()
 			began := time.Now()
 			ctx, cancel := t.timeout(timeout)
@@ -147,7 +147,7 @@ func waitBound(t *trial) {
 		_, err := waiter.Acquire(ctx, req)
 		return err
 	})
-	client, net := t.client(locker.WithTTL(long))
+	client, net := t.client(locker.WithTTL(t.long))
 	bounded("Client.Acquire", net, func(ctx context.Context, req locker.Request) error {
 		_, err := client.Acquire(ctx, req.Key)
 		return err
@@ -178,7 +178,7 @@ func (t *trial) raceTimeouts(each int, longest time.Duration) (grants, timeouts 
 	observer, _ := t.open()
 	var granted atomic.Int64
 	t.parallel(clients, func(i int) {
-		client, _ := t.client(locker.WithTTL(long))
+		client, _ := t.client(locker.WithTTL(t.long))
 		for n := range each {
 			timeout := 100*time.Microsecond + time.Duration(n)*longest/time.Duration(each)
 			ctx, cancel := t.timeout(timeout)
@@ -220,11 +220,11 @@ func (t *trial) cancelSecond(key string) (took time.Duration) {
 	}
 	holder, _ := t.open()
 	observer, _ := t.open()
-	held := t.acquire(holder, key, ttl(long))
+	held := t.acquire(holder, key, ttl(t.long))
 	outcomes := make(chan outcome, 3)
 	var cancels [3]context.CancelFunc
 	for i := range cancels {
-		client, net := t.client(locker.WithTTL(long))
+		client, net := t.client(locker.WithTTL(t.long))
 		ctx, cancel := context.WithCancel(t.ctx)
 		t.cleanup(cancel)
 		cancels[i] = cancel
@@ -270,7 +270,7 @@ func canceledBefore(t *trial) {
 	observer, _ := t.open()
 	client := t.clientOf(l)
 	key := t.key("")
-	lease := t.acquire(l, t.key("held"), ttl(long))
+	lease := t.acquire(l, t.key("held"), ttl(t.long))
 	canceled, cancel := context.WithCancel(t.ctx)
 	cancel()
 	late, stop := context.WithDeadline(t.ctx, time.Now().Add(-time.Second))
@@ -327,16 +327,16 @@ func releaseTwice(t *trial) {
 			}
 		}
 		again()
-		successor := t.acquire(observer, key, ttl(long))
+		successor := t.acquire(observer, key, ttl(t.long))
 		again()
 		t.mustBeHeld(l, key)
 		t.release(observer, successor)
 	}
 
-	lease := t.acquire(l, t.key("locker"), ttl(long))
+	lease := t.acquire(l, t.key("locker"), ttl(t.long))
 	twice(lease.Key, func() error { return l.Release(t.ctx, lease) }, locker.ErrLost)
 
-	client := t.clientOf(l, locker.WithTTL(long))
+	client := t.clientOf(l, locker.WithTTL(t.long))
 	lock, err := client.Acquire(t.ctx, t.key("client"))
 	if err != nil {
 		t.Fatalf(Liveness, "acquire: %v", err)
@@ -345,7 +345,7 @@ func releaseTwice(t *trial) {
 }
 
 func releaseOnDeadCtx(t *trial) {
-	client, _ := t.client(locker.WithTTL(long))
+	client, _ := t.client(locker.WithTTL(t.long))
 	observer, _ := t.open()
 	ctx, cancel := context.WithCancel(t.ctx)
 	defer cancel()
@@ -389,7 +389,7 @@ func closing(t *trial) {
 
 	l, net := t.open()
 	lease := t.acquire(l, t.key("held by a locker"))
-	busy := t.acquire(holder, t.key("wanted by a locker"), ttl(long))
+	busy := t.acquire(holder, t.key("wanted by a locker"), ttl(t.long))
 	before := t.beforeWait(observer, busy.Key, l, net)
 	t.spawn(func() { _, err := l.Acquire(t.ctx, t.request(busy.Key)); wait <- err })
 	t.waiting(observer, busy.Key, 1, before)
@@ -415,12 +415,12 @@ func closing(t *trial) {
 	next, _ := t.freeWithin(observer, busy.Key, time.Now(), max(t.caps.Fallback+t.slack, t.freed()))
 	t.release(observer, next)
 
-	client, net := t.client(locker.WithTTL(long))
+	client, net := t.client(locker.WithTTL(t.long))
 	lock, err := client.Acquire(t.ctx, t.key("held by a client"))
 	if err != nil {
 		t.Fatalf(Liveness, "acquire: %v", err)
 	}
-	busy = t.acquire(holder, t.key("wanted by a client"), ttl(long))
+	busy = t.acquire(holder, t.key("wanted by a client"), ttl(t.long))
 	before = t.beforeWait(observer, busy.Key, client.Locker(), net)
 	for _, key := range []string{busy.Key, lock.Key()} { // the second waits inside the Client
 		t.spawn(func() { _, err := client.Acquire(t.ctx, key); wait <- err })
@@ -447,8 +447,8 @@ const closesWithin = 5 * time.Second
 // closeOnDeadLink closes a Locker whose requests hang in a partition.
 func (t *trial) closeOnDeadLink(holder locker.Locker) {
 	l, net := t.open()
-	lease := t.acquire(l, t.key("extended during a partition"), ttl(long))
-	busy := t.acquire(holder, t.key("wanted during a partition"), ttl(long))
+	lease := t.acquire(l, t.key("extended during a partition"), ttl(t.long))
+	busy := t.acquire(holder, t.key("wanted during a partition"), ttl(t.long))
 	net.Cut()
 	before := asked(net)
 	extended, acquired, closed := make(chan error, 1), make(chan error, 1), make(chan error, 1)

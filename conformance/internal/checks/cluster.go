@@ -228,8 +228,8 @@ func leaderMoved(t *trial) {
 func leaderCrash(t *trial) {
 	m := t.members()
 	observer, _ := t.open()
-	long := 3*t.TTL + 3*t.Cluster.Election
-	client, spy, _ := t.spied(locker.WithTTL(long))
+	lasting := t.allowed(3*t.TTL + 3*t.Cluster.Election)
+	client, spy, _ := t.spied(locker.WithTTL(lasting))
 	held := t.hold(client, t.key("held"))
 	silent, net := t.client()
 	abandoned := t.hold(silent, t.key("abandoned"))
@@ -238,7 +238,7 @@ func leaderCrash(t *trial) {
 	leader := m.leader()
 	if t.caps.EarlyFree&locker.EarlyFreeFailover == 0 { // the newest grant is the likeliest to be lost
 		newest, _ := t.open()
-		defer t.survived(observer, newest, t.acquire(newest, t.key("newest"), ttl(max(long, time.Minute))))
+		defer t.survived(observer, newest, t.acquire(newest, t.key("newest"), ttl(max(lasting, t.long))))
 	}
 	killed := time.Now()
 	m.kill(leader)
@@ -249,7 +249,7 @@ func leaderCrash(t *trial) {
 		t.Errorf(Fencing, "token %d is not greater than token %d after the leader was killed",
 			next.Token, abandoned.Token())
 	}
-	t.eventually(time.Until(killed.Add(long)), "the lock is renewed under another leader", func() bool { return spy.renewals.Load() > renewals })
+	t.eventually(time.Until(killed.Add(lasting)), "the lock is renewed under another leader", func() bool { return spy.renewals.Load() > renewals })
 	t.mustBeHeld(observer, held.Key())
 	m.start(leader)
 	if err := held.Release(t.ctx); err != nil {
@@ -269,7 +269,7 @@ func leaderPaused(t *trial) {
 	}
 	if t.caps.EarlyFree&locker.EarlyFreeFailover == 0 {
 		// The other locks may expire before the check can see that the cluster has dropped them.
-		defer t.survived(observer, observer, t.acquire(observer, t.key("long"), ttl(long)))
+		defer t.survived(observer, observer, t.acquire(observer, t.key("long"), ttl(t.long)))
 	}
 	leader := m.leader()
 	m.pause(leader)

@@ -40,8 +40,8 @@ func (t *trial) isolate(member int) (rejoin func()) {
 func leaderIsolated(t *trial) {
 	m := t.members()
 	observer, _ := t.open()
-	long := 3*t.TTL + 3*t.Cluster.Election
-	client, spy, _ := t.spied(locker.WithTTL(long))
+	lasting := t.allowed(3*t.TTL + 3*t.Cluster.Election)
+	client, spy, _ := t.spied(locker.WithTTL(lasting))
 	held := t.hold(client, t.key("held"))
 	locks := make([]*watched, 10)
 	nets := make([]*Network, len(locks))
@@ -75,7 +75,7 @@ func leaderIsolated(t *trial) {
 	if next := m.leader(); next == leader {
 		t.Fatalf(Hygiene, "the leader did not change after Cluster.Isolate")
 	}
-	t.eventually(time.Until(isolated.Add(long)), "a lock is renewed under another leader", func() bool { return spy.renewals.Load() > renewals })
+	t.eventually(time.Until(isolated.Add(lasting)), "a lock is renewed under another leader", func() bool { return spy.renewals.Load() > renewals })
 	rejoin()
 	t.mustBeHeld(observer, held.Key())
 	if err := held.Release(t.ctx); err != nil {

@@ -67,9 +67,6 @@ var contractChecks = []check{
 	},
 }
 
-// long is a TTL that outlasts a check. A key with such a lease cannot become free by expiry.
-const long = time.Minute
-
 func exclusive(t *trial) {
 	holder, _ := t.open()
 	other, _ := t.open()
@@ -82,7 +79,7 @@ func exclusive(t *trial) {
 	longest := "é, \"quoted\"\nand long: "
 	longest += strings.Repeat("x", locker.MaxHolderLength-len(longest))
 	for _, label := range []string{"conformance: holder of exclusive", longest, " \t" + punctuation + "\r\n🔒 ", ""} {
-		lease := t.acquire(holder, key, ttl(long), labelled(label))
+		lease := t.acquire(holder, key, ttl(t.long), labelled(label))
 		t.pass(t.slack / 10)
 		asked := time.Now()
 		_, err := other.Acquire(t.ctx, t.request(key, noWait, labelled("contender")))
@@ -130,7 +127,7 @@ func exclusiveSameClient(t *trial) {
 	l, net := t.open()
 	observer, _ := t.open()
 	refused := func(key string, ctx context.Context, change ...func(*locker.Request)) {
-		req := t.request(key, append(change, ttl(long))...)
+		req := t.request(key, append(change, ttl(t.long))...)
 		second, err := l.Acquire(ctx, req)
 		if !errors.Is(err, locker.ErrHeld) && (ctx.Err() == nil || !errors.Is(err, ctx.Err())) {
 			t.Errorf(t.journal.classify(key),
@@ -144,7 +141,7 @@ func exclusiveSameClient(t *trial) {
 	}
 
 	key := t.key("in turn")
-	lease := t.acquire(l, key, ttl(long))
+	lease := t.acquire(l, key, ttl(t.long))
 	refused(key, t.ctx, noWait)
 	ctx, cancel := t.timeout(t.slack)
 	defer cancel()
@@ -158,7 +155,7 @@ func exclusiveSameClient(t *trial) {
 		var errs [2]error
 		var both sync.WaitGroup
 		for i := range leases {
-			req := t.request(key, noWait, ttl(long))
+			req := t.request(key, noWait, ttl(t.long))
 			both.Go(func() {
 				if leases[i], errs[i] = l.Acquire(t.ctx, req); errs[i] != nil {
 					leases[i] = locker.Lease{Key: key, ID: req.ID}
@@ -184,8 +181,8 @@ func exclusiveSameClient(t *trial) {
 	holder, _ := t.open()
 	t.parallel(20, func(i int) {
 		key := t.key(fmt.Sprint("one waits ", i))
-		lease := t.acquire(holder, key, ttl(long))
-		req := t.request(key, ttl(long))
+		lease := t.acquire(holder, key, ttl(t.long))
+		req := t.request(key, ttl(t.long))
 		ctx, cancel := context.WithCancel(t.ctx)
 		defer cancel()
 		var waiting sync.WaitGroup
@@ -208,7 +205,7 @@ func oneReleaseFrees(t *trial) {
 	observer, _ := t.open()
 	key := t.key("")
 	for i, end := 0, time.Now().Add(4*t.TTL); i < 100 && time.Now().Before(end); i++ {
-		t.release(l, t.acquire(l, key, ttl(long)))
+		t.release(l, t.acquire(l, key, ttl(t.long)))
 		t.mustBeFree(observer, key)
 	}
 }
@@ -376,7 +373,7 @@ func neighboursSurvive(t *trial) {
 	const delay = 50 * time.Millisecond
 	neighbours := make([]locker.Lease, t.many(200))
 	t.parallel(len(neighbours), func(i int) {
-		neighbours[i] = t.acquire(l, t.key(fmt.Sprint(i)), ttl(long))
+		neighbours[i] = t.acquire(l, t.key(fmt.Sprint(i)), ttl(t.long))
 	})
 
 	net.Delay(delay, delay)
@@ -392,7 +389,7 @@ func neighboursSurvive(t *trial) {
 		}
 	}
 	t.parallel(5, func(i int) {
-		req := t.request(t.key("interrupted "+fmt.Sprint(i)), noWait, ttl(long)) // the same TTL selects the same session
+		req := t.request(t.key("interrupted "+fmt.Sprint(i)), noWait, ttl(t.long)) // the same TTL selects the same session
 		interrupt("Acquire", func(ctx context.Context) error { _, err := l.Acquire(ctx, req); return err })
 		interrupt("Release", func(ctx context.Context) error { return l.Release(ctx, locker.Lease{Key: req.Key, ID: req.ID}) })
 		interrupt("Extend", func(ctx context.Context) error { _, err := l.Extend(ctx, neighbours[i]); return err })

@@ -60,7 +60,7 @@ func waiterLosesSession(t *trial) {
 	a, _ := t.open()
 	observer, _ := t.open()
 	key := t.key("")
-	held := t.acquire(a, key, ttl(10*t.TTL))
+	held := t.acquire(a, key, ttl(t.allowed(10*t.TTL)))
 	b := t.lineUp(1, observer, key)
 	t.journal.disturb(0) // EndWait may end a session.
 	t.outside("EndWait", func(ctx context.Context) error { return t.EndWait(ctx, b.req) })
@@ -86,7 +86,7 @@ func deadWaiter(t *trial) {
 		a, _ := t.open()
 		observer, _ := t.open()
 		key := t.key(strconv.Itoa(i))
-		held := t.acquire(a, key, ttl(10*t.TTL))
+		held := t.acquire(a, key, ttl(t.allowed(10*t.TTL)))
 		dead := t.lineUp(1, observer, key, withFirstTTL(i))
 		alive := t.lineUp(2, observer, key, withFirstTTL(i))
 		dead.net.Cut()
@@ -107,7 +107,7 @@ func deadWaiters(t *trial) {
 		a, _ := t.open()
 		observer, _ := t.open()
 		key := t.key(strconv.Itoa(i))
-		held := t.acquire(a, key, ttl(20*t.TTL))
+		held := t.acquire(a, key, ttl(t.allowed(20*t.TTL)))
 		dead := make([]*inLine, many)
 		for n := range dead {
 			dead[n] = t.lineUp(n+1, observer, key, withFirstTTL(n+1))

@@ -189,7 +189,7 @@ func (t *trial) roundTrips(l locker.Locker, net *Network) (acquire, extend int) 
 	var leases []locker.Lease
 	for range 2 {
 		began := time.Now()
-		lease := t.acquire(l, t.key("latency/"+word(8)), ttl(long))
+		lease := t.acquire(l, t.key("latency/"+word(8)), ttl(t.long))
 		granted := time.Now()
 		leases = append(leases, t.extend(l, lease))
 		acquire = min(acquire, max(1, int(granted.Sub(began)/(2*latency))))

@@ -76,7 +76,7 @@ func tokensIncrease(t *trial) {
 	for i := 0; i < grants && (i < 4 || time.Now().Before(end)); i++ {
 		l := lockers[i%len(lockers)]
 		if i%(grants/losses) != 0 && i != 2 {
-			lease := t.acquire(l, key, ttl(long))
+			lease := t.acquire(l, key, ttl(t.long))
 			seen.granted(lease)
 			t.release(l, lease)
 			continue
@@ -85,7 +85,7 @@ func tokensIncrease(t *trial) {
 		var lease locker.Lease
 		revoked := i%(2*grants/losses) == 0 && t.Expire != nil
 		if revoked {
-			lease = t.acquire(l, key, ttl(long))
+			lease = t.acquire(l, key, ttl(t.long))
 			t.expire(lease)
 		} else {
 			lease = t.acquire(l, key, ttl(brief), noExtend)
@@ -106,7 +106,7 @@ func tokenIsTheGrants(t *trial) {
 	client := t.clientOf(l)
 	key := t.key("")
 
-	lease := t.acquire(l, key, ttl(long))
+	lease := t.acquire(l, key, ttl(t.long))
 	same := func(lock string, got uint64, want uint64) {
 		if got != want {
 			t.Errorf(Fencing, "%s has token %d, but was granted with token %d", lock, got, want)
@@ -258,7 +258,7 @@ func tokenRange(t *trial) {
 		t.lacks("SeedToken")
 	}
 	for range 3 {
-		lease := t.acquire(l, key, ttl(long))
+		lease := t.acquire(l, key, ttl(t.long))
 		seen.granted(lease)
 		fresh, err := l.Extend(t.ctx, lease)
 		if err != nil || fresh.Token != lease.Token {
@@ -276,7 +276,7 @@ func tokenRange(t *trial) {
 	if !ok {
 		return
 	}
-	lease := t.acquire(l, key, ttl(long))
+	lease := t.acquire(l, key, ttl(t.long))
 	seen.granted(lease)
 	for _, wrong := range []uint64{lease.Token - 1, lease.Token + 1} {
 		if err := breaker.Break(t.ctx, locker.Holding{Key: key, Token: wrong}); !errors.Is(err, locker.ErrLost) {
@@ -343,7 +343,7 @@ func noLeftovers(t *trial) {
 			return err
 		})
 	}
-	lease := t.acquire(l, t.key("held"), ttl(long))
+	lease := t.acquire(l, t.key("held"), ttl(t.long))
 	if look(); len(all) == 0 {
 		t.Errorf(Hygiene, "Harness.Leftovers found nothing while a lock was held")
 	}

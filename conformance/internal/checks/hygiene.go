@@ -31,12 +31,12 @@ func nothingPilesUp(t *trial) {
 	const many, few = 200, 50
 	l, net := t.open()
 	holder, _ := t.open()
-	held := t.acquire(holder, t.key("held"), ttl(long))
+	held := t.acquire(holder, t.key("held"), ttl(t.long))
 	free := t.key("free")
 	calls := func() {
 		ctx, cancel := t.timeout(t.slack / 20)
 		defer cancel()
-		req := t.request(held.Key, ttl(long))
+		req := t.request(held.Key, ttl(t.long))
 		if _, err := l.Acquire(ctx, req); !errors.Is(err, context.DeadlineExceeded) {
 			t.Fatalf(t.journal.classify(held.Key), "waiting for a held key returned %v, want DeadlineExceeded",
 				err)
@@ -47,12 +47,12 @@ func nothingPilesUp(t *trial) {
 		if _, err := l.Acquire(t.ctx, t.request(held.Key, noWait)); !errors.Is(err, locker.ErrHeld) {
 			t.Errorf(t.journal.classify(held.Key), "Acquire of a held key returned %v, want ErrHeld", err)
 		}
-		t.release(l, t.acquire(l, free, ttl(long)))
+		t.release(l, t.acquire(l, free, ttl(t.long)))
 	}
 	calls()
 	goroutines, open := goroutineCount(t.id), net.Stats().Open
 	rounds := 0
-	for ; rounds < many && time.Since(held.Start) < min(long, t.watchdog())*2/3; rounds++ {
+	for ; rounds < many && time.Since(held.Start) < min(t.long, t.watchdog())*2/3; rounds++ {
 		calls()
 	}
 	if !poll(20*t.slack, func() bool { return goroutineCount(t.id) < goroutines+few && net.Stats().Open < open+few }) {

@@ -104,7 +104,7 @@ var (
 	acquireReleased = scenario{
 		name: "Acquire of a released key", call: callAcquire, succeeds: true,
 		prepare: func(e *execution) {
-			e.mustAcquire(e.rival, long)
+			e.mustAcquire(e.rival, e.t.long)
 			e.release(e.rival)
 		},
 	}
@@ -117,12 +117,12 @@ var (
 	}
 	acquireHeld = scenario{
 		name: "Acquire of a held key", call: callAcquire,
-		prepare: func(e *execution) { e.mustAcquire(e.rival, long) },
+		prepare: func(e *execution) { e.mustAcquire(e.rival, e.t.long) },
 	}
 	acquireWaiting = scenario{
 		name: "Acquire that waits for a release", call: callAcquire, succeeds: true,
 		prepare: func(e *execution) {
-			e.mustAcquire(e.rival, long)
+			e.mustAcquire(e.rival, e.t.long)
 			e.req.NoWait = false
 		},
 	}
@@ -155,7 +155,7 @@ var (
 	}}
 	unsentRequest  = leaseState{name: "an unsent request", prepare: func(*execution) {}}
 	refusedRequest = leaseState{name: "a refused request", prepare: func(e *execution) {
-		e.mustAcquire(e.rival, long)
+		e.mustAcquire(e.rival, e.t.long)
 		e.note("the client's Acquire returns %v", callAcquire(e.t.ctx, e))
 	}}
 )

@@ -67,7 +67,7 @@ var interruptedCalls = []interruptedCall{
 
 var (
 	longLease = leaseState{name: "a held lease", held: true, prepare: func(e *execution) {
-		e.lease = e.mustAcquire(e.client, long)
+		e.lease = e.mustAcquire(e.client, e.t.long)
 		e.req.ID = e.lease.ID
 	}}
 	// renewedLease is an outdated copy, as a caller has after the reply to an Extend was lost.
@@ -80,9 +80,9 @@ var (
 func errorsAreNotAnswers(t *trial) {
 	const workers = 3
 	guard, _ := t.open()
-	held := t.acquire(guard, t.key("held"), ttl(long))
+	held := t.acquire(guard, t.key("held"), ttl(t.long))
 	defer t.release(guard, held)
-	deadline := time.Now().Add(min(t.watchdog(), long) / 2)
+	deadline := time.Now().Add(min(t.watchdog(), t.long) / 2)
 	t.parallel(workers, func(worker int) {
 		l, net := t.open()
 		client, rival := contender{l, "the client"}, t.contender("the rival")
@@ -116,7 +116,7 @@ func errorsAreNotAnswers(t *trial) {
 
 // interrupt runs c and cuts it short at request n. It reports whether the call got that far.
 func (e *execution) interrupt(c interruptedCall, n int, how interruption) (paused bool) {
-	e.req = e.request(long)
+	e.req = e.request(e.t.long)
 	c.prepare(e)
 	call := e.startHeld()
 	if paused = e.advance(call, n); paused {
@@ -325,10 +325,10 @@ func refusedWait(t *trial) {
 			t.Errorf(Hygiene, "%T.RefusesFor is true for a Locker that embeds it, which may have more to withdraw", layer)
 		}
 	}
-	held := t.acquire(holder, t.key(""), ttl(long))
+	held := t.acquire(holder, t.key(""), ttl(t.long))
 	ctx, cancel := context.WithCancel(t.ctx)
 	defer cancel()
-	req, result := t.request(held.Key, ttl(long)), make(chan error, 1)
+	req, result := t.request(held.Key, ttl(t.long)), make(chan error, 1)
 	before := t.beforeWait(holder, held.Key, l, net)
 	t.spawn(func() { _, err := l.Acquire(ctx, req); result <- err })
 	t.waiting(holder, held.Key, 1, before)

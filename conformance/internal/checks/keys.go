@@ -53,7 +53,7 @@ func keysAreIndependent(t *trial) {
 
 	// Hold many random keys, and try for each the key that differs in the last byte.
 	random := make([]locker.Lease, t.many(400))
-	many := t.upTo(len(random), 2*t.TTL, func(i int) { random[i] = t.acquire(l, t.key(word(16)+"a"), ttl(long)) })
+	many := t.upTo(len(random), 2*t.TTL, func(i int) { random[i] = t.acquire(l, t.key(word(16)+"a"), ttl(t.long)) })
 	t.parallel(many, func(i int) { t.mustBeFree(observer, strings.TrimSuffix(random[i].Key, "a")+"b") })
 	t.parallel(many, func(i int) { t.release(l, random[i]) })
 }
@@ -62,7 +62,7 @@ func keysAreIndependent(t *trial) {
 func (t *trial) allDistinct(l, observer locker.Locker, keys []string) {
 	leases := make([]locker.Lease, len(keys))
 	t.parallel(len(keys), func(i int) {
-		lease, err := l.Acquire(t.ctx, t.request(keys[i], noWait, ttl(long), labelled(keys[i])))
+		lease, err := l.Acquire(t.ctx, t.request(keys[i], noWait, ttl(t.long), labelled(keys[i])))
 		if errors.Is(err, locker.ErrHeld) { // the label names the other key
 			t.Fatalf(Liveness, "the unused key %q shares its name on the server with another: %v", keys[i], err)
 		} else if err != nil {

@@ -96,7 +96,7 @@ func lateExtend(t *trial) {
 func lateRelease(t *trial) {
 	b, lease, land := t.late(func(ctx context.Context, a locker.Locker, held locker.Lease) error {
 		return a.Release(ctx, held)
-	}, long)
+	}, t.long)
 	observer, _ := t.open()
 	if err := land(); err == nil {
 		t.Errorf(Hygiene, "Release succeeded after the lease had expired and another client had acquired the key")
@@ -120,7 +120,7 @@ func lateByAMoment(t *trial) {
 	net.Delay(way, way)
 	t.parallel(t.many(48), func(i int) {
 		old := t.acquire(l, t.key(strconv.Itoa(i)), ttl(brief), noExtend)
-		waiting := t.request(old.Key, ttl(long))
+		waiting := t.request(old.Key, ttl(t.long))
 		granted := make(chan locker.Lease, 1)
 		t.spawn(func() {
 			if lease, err := next.Acquire(t.ctx, waiting); err != nil {
@@ -164,7 +164,7 @@ func lateAcquire(t *trial) {
 
 // lateWithdrawn delays a Client's request together with its withdrawal.
 func (t *trial) lateWithdrawn(observer locker.Locker) {
-	client, spy, net := t.spied(locker.WithTTL(long)) // so that a stray grant would not expire
+	client, spy, net := t.spied(locker.WithTTL(t.long)) // so that a stray grant would not expire
 	key := t.key("withdrawn")
 	t.warmUp(client)
 	released := spy.releases.Load()

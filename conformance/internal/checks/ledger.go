@@ -176,7 +176,7 @@ func (l *ledger) discard(c contender, lease locker.Lease) {
 
 // try makes one attempt to get c a long lease.
 func (l *ledger) try(c contender) error {
-	req := l.request(long)
+	req := l.request(l.t.long)
 	err := l.acquire(l.t.ctx, c, req)
 	if !known(err) {
 		l.discard(c, locker.Lease{Key: req.Key, ID: req.ID})

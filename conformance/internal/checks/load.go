@@ -262,7 +262,7 @@ func loadStarvation(t *trial) {
 func (t *trial) starves(permits int, opts []locker.Option, limit time.Duration) bool {
 	// The lock is held for long, so that a poll rarely hits the gap between two grants by luck.
 	const hold = time.Second
-	key, common := t.key(word(8)), []locker.Option{locker.WithTTL(long), locker.WithPermits(permits)}
+	key, common := t.key(word(8)), []locker.Option{locker.WithTTL(t.long), locker.WithPermits(permits)}
 	rival, _ := t.client(append(common, opts...)...)
 	waiter, _ := t.client(common...)
 

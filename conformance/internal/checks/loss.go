@@ -119,7 +119,7 @@ func evictedByReset(t *trial) {
 	}
 	l, net := t.open()
 	observer, _ := t.open()
-	lease := t.acquire(l, t.key("alone"), ttl(long))
+	lease := t.acquire(l, t.key("alone"), ttl(t.long))
 	net.Reset()
 	if !poll(t.soon(), func() bool {
 		next, held := t.try(observer, lease.Key)
@@ -171,7 +171,7 @@ func (t *trial) evict(evictions ...eviction) {
 		if e.staysFree {
 			mustBeTold()
 		}
-		next, _ := t.freeWithin(observer, lock.Key(), time.Now(), t.soon(), ttl(long)) // outlives the deadline
+		next, _ := t.freeWithin(observer, lock.Key(), time.Now(), t.soon(), ttl(t.long)) // outlives the deadline
 		if next.Token <= lock.Token() {
 			t.Errorf(Fencing, "%s: token %d is not greater than the revoked token %d",
 				e.name, next.Token, lock.Token())
@@ -337,7 +337,7 @@ func locksAreNotForgotten(t *trial) {
 	cut := time.Now()
 	leases := make([]locker.Lease, len(locks))
 	t.parallel(len(locks), func(i int) { // roughly in the order of their deadlines
-		lease, granted := t.takeOver(observer, locks[i], cut.Add(t.freed()), ttl(max(long, 4*t.TTL)))
+		lease, granted := t.takeOver(observer, locks[i], cut.Add(t.freed()), ttl(max(t.long, 4*t.TTL)))
 		t.reportedLost(locks[i], granted)
 		// Other checks measure promptness. This one verifies that every timer fires.
 		t.endsBy(locks[i], granted.Add(t.TTL))

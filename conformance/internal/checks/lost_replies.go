@@ -55,7 +55,7 @@ func ambiguousAcquire(t *trial) {
 	// With a Locker, the caller may repeat the request and then withdraw it.
 	l, net := t.open()
 	for i := range attempts {
-		req := t.request(t.key(fmt.Sprint("locker ", i)), noWait, ttl(long))
+		req := t.request(t.key(fmt.Sprint("locker ", i)), noWait, ttl(t.long))
 		swallowed := net.SwallowReply()
 		_, err := l.Acquire(t.ctx, req)
 		count(swallowed)
@@ -82,7 +82,7 @@ func ambiguousAcquire(t *trial) {
 		t.mustBeFree(observer, req.Key)
 	}
 
-	client, net := t.client(locker.WithTTL(long))
+	client, net := t.client(locker.WithTTL(t.long))
 	for i := range attempts {
 		key := t.key(fmt.Sprint("client ", i))
 		swallowed := net.SwallowReply()
@@ -114,7 +114,7 @@ func ambiguousRelease(t *trial) {
 
 	l, net := t.open()
 	for i := range attempts {
-		lease := t.acquire(l, t.key(fmt.Sprint("locker ", i)), ttl(long))
+		lease := t.acquire(l, t.key(fmt.Sprint("locker ", i)), ttl(t.long))
 		swallowed := net.SwallowReply()
 		err := l.Release(t.ctx, lease)
 		net.Heal()
@@ -130,7 +130,7 @@ func ambiguousRelease(t *trial) {
 		t.mustBeFree(observer, lease.Key)
 	}
 
-	client, net := t.client(locker.WithTTL(long))
+	client, net := t.client(locker.WithTTL(t.long))
 	for i := range attempts {
 		key := t.key(fmt.Sprint("client ", i))
 		compensated := false
@@ -162,13 +162,13 @@ func acquireIsIdempotent(t *trial) {
 	t.parallel(len(names), func(i int) {
 		name, ask := names[i], asks[names[i]]
 
-		released := t.request(t.key(name+", released"), ask, ttl(long))
+		released := t.request(t.key(name+", released"), ask, ttl(t.long))
 		lease := t.acquireTwice(l, released)
 		t.mustBeHeld(observer, released.Key)
 		t.release(l, lease) // one Release must be enough
 		t.staysOver(l, observer, released)
 
-		withdrawn := t.request(t.key(name+", withdrawn"), ask, ttl(long))
+		withdrawn := t.request(t.key(name+", withdrawn"), ask, ttl(t.long))
 		if err := l.Release(t.ctx, locker.Lease{Key: withdrawn.Key, ID: withdrawn.ID}); err != nil {
 			t.Errorf(Liveness, "withdrawing a request that was never made: %v", err)
 		}
@@ -224,7 +224,7 @@ func (t *trial) staysOver(l, observer locker.Locker, req locker.Request) {
 	}
 	again("free")
 	t.mustBeFree(observer, req.Key)
-	successor := t.acquire(observer, req.Key, ttl(long))
+	successor := t.acquire(observer, req.Key, ttl(t.long))
 	again("held")
 	t.undisturbed(observer, successor)
 	t.withdrawn(observer, req.Key)
@@ -233,7 +233,7 @@ func (t *trial) staysOver(l, observer locker.Locker, req locker.Request) {
 func extendIsIdempotent(t *trial) {
 	l, net := t.open()
 	other, _ := t.open()
-	lease := t.acquire(l, t.key(""), ttl(long))
+	lease := t.acquire(l, t.key(""), ttl(t.long))
 	extend := func() locker.Lease {
 		var fresh locker.Lease
 		if err := t.answered(func() (err error) { fresh, err = l.Extend(t.ctx, lease); return err }); err != nil {
@@ -270,7 +270,7 @@ func extendIsIdempotent(t *trial) {
 	}
 	lost()
 	t.mustBeFree(other, lease.Key)
-	successor := t.acquire(other, lease.Key, ttl(long))
+	successor := t.acquire(other, lease.Key, ttl(t.long))
 	lost()
 	t.undisturbed(other, successor)
 }
@@ -278,7 +278,7 @@ func extendIsIdempotent(t *trial) {
 func releaseIsIdempotent(t *trial) {
 	l, _ := t.open()
 	other, _ := t.open()
-	lease := t.acquire(l, t.key("release"), ttl(long))
+	lease := t.acquire(l, t.key("release"), ttl(t.long))
 	repeat := func(lease locker.Lease) {
 		for range 2 {
 			if err := l.Release(t.ctx, lease); err != nil {
@@ -292,7 +292,7 @@ func releaseIsIdempotent(t *trial) {
 	}
 	both.Wait()
 	t.mustBeFree(other, lease.Key)
-	successor := t.acquire(other, lease.Key, ttl(long))
+	successor := t.acquire(other, lease.Key, ttl(t.long))
 	repeat(lease)
 	repeat(locker.Lease{Key: lease.Key, ID: lease.ID})
 	t.undisturbed(other, successor)
@@ -300,7 +300,7 @@ func releaseIsIdempotent(t *trial) {
 	// Withdraw a request that was never sent, and one that was refused.
 	req := t.request(t.key("clean-up"), noWait)
 	repeat(locker.Lease{Key: req.Key, ID: req.ID})
-	successor = t.acquire(other, req.Key, ttl(long))
+	successor = t.acquire(other, req.Key, ttl(t.long))
 	refused := t.request(req.Key, noWait)
 	if _, err := l.Acquire(t.ctx, refused); !errors.Is(err, locker.ErrHeld) {
 		t.Errorf(t.journal.classify(req.Key), "Acquire of a held key returned %v, want ErrHeld", err)

@@ -23,7 +23,7 @@ const replyTimeout = 3 * time.Second
 // recommends ErrUnavailable, so a wrong error skips the check and does not fail it.
 func waitEndsInOutage(t *trial) {
 	observer, _ := t.open()
-	holder := t.clientOf(observer, locker.WithTTL(long))
+	holder := t.clientOf(observer, locker.WithTTL(t.long))
 	var errs [2]error
 	t.parallel(len(errs), func(i int) {
 		held := t.hold(holder, t.key(strconv.Itoa(i))) // released after the waiters are closed

@@ -33,7 +33,7 @@ func identicalLabels(t *trial) {
 	seconds := []contender{t.contender("another client"), {first.Locker, "another goroutine"}}
 	for _, second := range seconds {
 		l := t.ledger("Contenders with the same label")
-		stale := l.mustAcquire(first, long)
+		stale := l.mustAcquire(first, t.long)
 		l.probe(second)
 		l.release(first)
 		if !l.take(second) {
@@ -64,7 +64,7 @@ func similarIDs(t *trial) {
 	}
 	for _, suffix := range suffixes {
 		l, prefix := t.ledger(fmt.Sprintf("IDs that end in %q", suffix)), word(12)
-		req, rival := l.request(long), l.request(long)
+		req, rival := l.request(t.long), l.request(t.long)
 		req.ID, rival.ID = prefix+suffix[0], prefix+suffix[1]
 		for range 2 { // the second Acquire must recognize the stored ID
 			if err := l.acquire(t.ctx, first, req); err != nil {
@@ -83,7 +83,7 @@ func similarIDs(t *trial) {
 
 	// A backend may refuse a label that its server cannot store, but must not damage the record.
 	l := t.ledger("A label with a NUL byte and separators")
-	req := l.request(long)
+	req := l.request(t.long)
 	req.Holder = "a\x00" + strings.Repeat("|0,0:0;0 0\t0\n0", 2)
 	if l.acquire(t.ctx, first, req) == nil {
 		l.probe(second)

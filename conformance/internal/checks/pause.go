@@ -47,7 +47,7 @@ func processPause(t *trial) {
 			held.Deadline.Sub(granted))
 	}
 	t.release(observer, next)
-	next = t.acquire(observer, key, ttl(4*t.TTL+4*time.Second))
+	next = t.acquire(observer, key, ttl(t.allowed(4*t.TTL+4*time.Second)))
 	if next.Token <= held.Token {
 		t.Errorf(Fencing, "token %d is not greater than the previous token %d", next.Token, held.Token)
 	}

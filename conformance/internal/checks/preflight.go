@@ -75,7 +75,7 @@ func grantsBadLeases(t *trial) bool {
 	l, _ := t.open()
 	rival, _ := t.open()
 	key := t.key("")
-	lease := t.acquire(l, key, ttl(long))
+	lease := t.acquire(l, key, ttl(t.long))
 	defer t.release(l, lease)
 	t.mustBeHeld(rival, key)
 	return t.failed()

@@ -81,7 +81,7 @@ func readersExclusion(t *trial) {
 	t.parallel(len(readers), func(i int) { readers[i] = t.read(clients[i%len(clients)], key) })
 	ctx, cancel := t.timeout(t.freed())
 	defer cancel()
-	lease, err := clients[0].Acquire(ctx, t.request(key, asReader, ttl(long)))
+	lease, err := clients[0].Acquire(ctx, t.request(key, asReader, ttl(t.long)))
 	if err != nil {
 		t.Fatalf(Liveness, "a reader without NoWait cannot join the readers of %q: %v", key, err)
 	}
@@ -92,7 +92,7 @@ func readersExclusion(t *trial) {
 	t.mustBeHeld(clients[0], key) // its own reader is the only one
 	t.release(clients[0], lease)
 
-	writer := t.acquire(clients[0], key, ttl(long))
+	writer := t.acquire(clients[0], key, ttl(t.long))
 	for _, l := range clients {
 		t.refusesReaders(l, key, "a writer holds it")
 	}
@@ -106,7 +106,7 @@ func readersRelease(t *trial) {
 	for n, order := range [][]int{{0, 1, 2}, {2, 1, 0}, {1, 2, 0}, {0, 2, 1}} {
 		key := t.key(strconv.Itoa(n))
 		arrived := []reader{t.read(clients[0], key), t.read(clients[1], key), t.read(clients[0], key)}
-		waiter := t.queueUp(writer, net, observer, key, 1, ttl(long))
+		waiter := t.queueUp(writer, net, observer, key, 1, ttl(t.long))
 		readers := []reader{arrived[order[0]], arrived[order[1]], arrived[order[2]]}
 		for i, r := range readers {
 			t.stillRead(observer, readers[i:]...)
@@ -190,8 +190,8 @@ func readersPartition(t *trial) {
 		var lease locker.Lease
 		anchor := reader{l: other} // holds the key until the writer has queued
 		if i == waited {
-			held := t.acquire(writer, key, ttl(long))
-			first := t.queueUp(other, otherNet, observer, key, 1, asReader, ttl(long))
+			held := t.acquire(writer, key, ttl(t.long))
+			first := t.queueUp(other, otherNet, observer, key, 1, asReader, ttl(t.long))
 			second := t.queueUp(l, net, observer, key, 2, asReader)
 			t.release(writer, held)
 			anchor.lease = t.granted(first, "a reader gets the key that a writer released")
@@ -205,7 +205,7 @@ func readersPartition(t *trial) {
 			lease = t.extend(l, lease)
 		}
 		net.Cut()
-		waiter := t.queueUp(writer, writerNet, observer, key, 1, ttl(long))
+		waiter := t.queueUp(writer, writerNet, observer, key, 1, ttl(t.long))
 		t.leave(anchor)
 		g := receive(t, waiter, t.freed()+t.caps.Fallback, "a writer gets the key of a partitioned reader")
 		if early := early(lease, g.at); early > 0 {
@@ -235,7 +235,7 @@ func readersTokens(t *trial) {
 			slices.Reverse(readers)
 		}
 		t.leave(readers...)
-		lease := t.acquire(clients[round%2], key, ttl(long))
+		lease := t.acquire(clients[round%2], key, ttl(t.long))
 		if highest := slices.Max(issued); lease.Token <= highest {
 			t.Errorf(Fencing, "a writer of %q got token %d after a reader had %d", key, lease.Token, highest)
 		}
@@ -250,7 +250,7 @@ func repeatedReader(t *trial, key string) {
 	l, _ := t.open()
 	observer, _ := t.open()
 	other := t.read(observer, key)
-	released, withdrawn := t.request(key, asReader, ttl(long)), t.request(key, asReader, ttl(long))
+	released, withdrawn := t.request(key, asReader, ttl(t.long)), t.request(key, asReader, ttl(t.long))
 	lease := t.acquireTwice(l, released)
 	for range 2 { // a repeated Release succeeds, and does not count twice
 		t.release(l, lease)
@@ -280,7 +280,7 @@ func lateReader(t *trial, key string) {
 		}
 		t.release(l, locker.Lease{Key: key, ID: r.lease.ID})
 	}
-	writer, _ := t.freeWithin(next, key, time.Now(), t.freed(), ttl(long))
+	writer, _ := t.freeWithin(next, key, time.Now(), t.freed(), ttl(t.long))
 	late(stale[0])
 	t.undisturbed(next, writer)
 	successor := t.read(next, key)

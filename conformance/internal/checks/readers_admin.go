@@ -37,7 +37,7 @@ func readersInspect(t *trial) {
 	if h := t.inspect(observer, key); h.Token != 0 || h.Readers != 0 {
 		t.Errorf(Hygiene, "Inspect returned %+v after the last reader left", h)
 	}
-	writer := t.acquire(clients[0], key, ttl(long))
+	writer := t.acquire(clients[0], key, ttl(t.long))
 	if h := t.inspect(observer, key); h.Token != writer.Token || h.Readers != 0 {
 		t.Errorf(Hygiene, "Inspect returned %+v, want the writer with token %d and no readers", h, writer.Token)
 	}
@@ -71,7 +71,7 @@ func readersBreak(t *trial) {
 			req.Lost = func(reason locker.Reason) { lost <- reason }
 		}))
 	}
-	waiter := t.queueUp(writer, net, observer, key, 1, ttl(long))
+	waiter := t.queueUp(writer, net, observer, key, 1, ttl(t.long))
 	order := []int{1, 0, 2}
 	for n, i := range order {
 		for _, j := range order[n:] {

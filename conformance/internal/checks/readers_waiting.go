@@ -17,7 +17,7 @@ func writerGivesUp(t *trial, key string) {
 
 	ctx, giveUp := context.WithCancel(t.ctx)
 	defer giveUp()
-	req, result := t.request(key, ttl(long)), make(chan error, 1)
+	req, result := t.request(key, ttl(t.long)), make(chan error, 1)
 	before := t.beforeWait(observer, key, writer, net)
 	t.spawn(func() { _, err := writer.Acquire(ctx, req); result <- err })
 	t.waiting(observer, key, 1, before)
@@ -29,8 +29,8 @@ func writerGivesUp(t *trial, key string) {
 		return
 	}
 
-	own := t.queueUp(first, firstNet, observer, key, 2, asReader, ttl(long))
-	other := t.queueUp(second, secondNet, observer, key, 3, asReader, ttl(long))
+	own := t.queueUp(first, firstNet, observer, key, 2, asReader, ttl(t.long))
+	other := t.queueUp(second, secondNet, observer, key, 3, asReader, ttl(t.long))
 	giveUp()
 	if err := receive(t, result, t.freed(), "a canceled wait returns"); err == nil {
 		t.Fatalf(t.journal.classify(key), "a writer acquired %q while a reader held it", key)
@@ -46,7 +46,7 @@ func writerDies(t *trial, key string) {
 	observer, _ := t.open()
 	holder := t.read(first, key)
 	dead := t.lineUp(1, observer, key)
-	waiter := t.queueUp(second, net, observer, key, 2, asReader, ttl(long))
+	waiter := t.queueUp(second, net, observer, key, 2, asReader, ttl(t.long))
 	dead.net.Cut()
 	t.leave(holder) // a backend may notice a dead waiter only when its turn comes
 	t.release(second, t.granted(waiter, "a reader gets the key after a dead writer"))
@@ -58,7 +58,7 @@ func readersQueue(t *trial) {
 	writer, writerNet := t.open()
 	observer, _ := t.open()
 	key := t.key("")
-	held := t.acquire(writer, key, ttl(long))
+	held := t.acquire(writer, key, ttl(t.long))
 	c, cNet := a, aNet
 	if !t.caps.Fair { // the readers of one Locker may then share a place in the queue
 		c, cNet = t.open()
@@ -66,12 +66,12 @@ func readersQueue(t *trial) {
 	readers := []reader{{l: a}, {l: b}, {l: c}}
 	var waiters []<-chan grant
 	for i, net := range []*Network{aNet, bNet, cNet} {
-		waiters = append(waiters, t.queueUp(readers[i].l, net, observer, key, i+1, asReader, ttl(long)))
+		waiters = append(waiters, t.queueUp(readers[i].l, net, observer, key, i+1, asReader, ttl(t.long)))
 	}
 	var nextWriter, lastReader <-chan grant
 	if t.caps.Fair {
-		nextWriter = t.queueUp(writer, writerNet, observer, key, len(readers)+1, ttl(long))
-		lastReader = t.queueUp(a, aNet, observer, key, len(readers)+2, asReader, ttl(long))
+		nextWriter = t.queueUp(writer, writerNet, observer, key, len(readers)+1, ttl(t.long))
+		lastReader = t.queueUp(a, aNet, observer, key, len(readers)+2, asReader, ttl(t.long))
 	}
 	t.release(writer, held)
 	for i, waiter := range waiters {

@@ -341,7 +341,7 @@ func recordAndLock(t *trial) {
 	if found, err := listFinds(t.ctx, observer, key); found || err != nil && !errors.Is(err, errors.ErrUnsupported) {
 		t.Errorf(Hygiene, "List of a key that has only a record: found %t, error %v", found, err)
 	}
-	lease := t.acquire(r.l, key, ttl(long))
+	lease := t.acquire(r.l, key, ttl(t.long))
 	if lease.Token >= maxToken {
 		t.Errorf(Fencing, "the record's fence has raised the lock's token to %d", lease.Token)
 	}

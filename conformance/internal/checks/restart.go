@@ -65,18 +65,18 @@ func serverPause(t *trial) {
 }
 
 func restart(t *trial) {
-	long := 3 * t.TTL // a server needs time to start
-	client, spy, _ := t.spied(locker.WithTTL(long))
+	lasting := 3 * t.TTL // a server needs time to start
+	client, spy, _ := t.spied(locker.WithTTL(lasting))
 	lock := t.hold(client, t.key(""))
 	l, _ := t.open()
-	lease := t.acquire(l, t.key("forgotten or not"), ttl(long))
+	lease := t.acquire(l, t.key("forgotten or not"), ttl(lasting))
 	began := time.Now()
 	t.disrupt(serverRestart, "Server.Crash", t.Server.Crash)
 	down := time.Since(began)
 	t.notTakenBack(l, lease)
 
 	renewals := spy.renewals.Load()
-	t.eventually(long+t.slack, "the lock is renewed or lost after a restart", func() bool {
+	t.eventually(lasting+t.slack, "the lock is renewed or lost after a restart", func() bool {
 		return spy.renewals.Load() > renewals || lock.Err() != nil
 	})
 	if err := lock.Err(); err == nil {
@@ -91,9 +91,9 @@ func restart(t *trial) {
 		}
 	} else {
 		t.endsAtDeadline(lock)
-		if t.caps.EarlyFree&locker.EarlyFreeRestart == 0 && down < long/3 {
+		if t.caps.EarlyFree&locker.EarlyFreeRestart == 0 && down < lasting/3 {
 			t.Errorf(Liveness, "a restart that took %v lost a lock with a TTL of %v: %v",
-				down.Round(time.Millisecond), long, err)
+				down.Round(time.Millisecond), lasting, err)
 		}
 	}
 	t.grows(lock)
@@ -155,13 +155,13 @@ func durability(t *trial) {
 // survivesRestart makes each kind of write just before a restart, and looks for it afterwards.
 func (t *trial) survivesRestart(field string, restart func(context.Context) error) {
 	l, _ := t.open()
-	t.release(l, t.acquire(l, t.key("reused"), ttl(long)))
-	renewed := []locker.Lease{t.acquire(l, t.key("renewed")), t.acquire(l, t.key("renewed, long"), ttl(long))}
+	t.release(l, t.acquire(l, t.key("reused"), ttl(t.long)))
+	renewed := []locker.Lease{t.acquire(l, t.key("renewed")), t.acquire(l, t.key("renewed, long"), ttl(t.long))}
 	t.pass(t.TTL / 2)
 	for i := range renewed {
 		renewed[i] = t.extend(l, renewed[i])
 	}
-	granted := []locker.Lease{t.acquire(l, t.key("new"), ttl(long)), t.acquire(l, t.key("reused"), ttl(long))}
+	granted := []locker.Lease{t.acquire(l, t.key("new"), ttl(t.long)), t.acquire(l, t.key("reused"), ttl(t.long))}
 	t.disrupt(serverRestart, field, restart)
 
 	observer, _ := t.open()
@@ -199,7 +199,7 @@ func (t *trial) survivesRestart(field string, restart func(context.Context) erro
 func restartWithoutData(t *trial) {
 	t.disrupt(serverWipe, "Server.Wipe", t.Server.Wipe)
 	l, _ := t.open()
-	old := []locker.Lease{t.acquireAgain(l, t.key("stale"), ttl(long))}
+	old := []locker.Lease{t.acquireAgain(l, t.key("stale"), ttl(t.long))}
 	for i := range 2 {
 		old = append(old, t.extend(l, old[i]))
 	}
@@ -208,7 +208,7 @@ func restartWithoutData(t *trial) {
 	t.disrupt(serverWipe, "Server.Wipe", t.Server.Wipe)
 	t.spawn(func() { t.endsAtDeadline(lock) })
 	other, _ := t.open()
-	t.staysSuperseded(l, old, other, t.acquireAgain(other, old[0].Key, ttl(long)))
+	t.staysSuperseded(l, old, other, t.acquireAgain(other, old[0].Key, ttl(t.long)))
 	t.spawned.Wait()
 	t.grows(lock)
 }

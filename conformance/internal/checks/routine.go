@@ -30,7 +30,7 @@ var routineChecks = []check{{
 // backend declares that a lock ends with its connection.
 func (t *trial) routine(event func(*Network)) {
 	l, net := t.open()
-	client := t.clientOf(l, locker.WithTTL(long))
+	client := t.clientOf(l, locker.WithTTL(t.long))
 	t.warm(l)
 	if net.Stats().Dials == 0 {
 		t.Skipf("the backend has no connections")

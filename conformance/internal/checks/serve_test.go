@@ -40,11 +40,11 @@ func TestChildObeys(t *testing.T) {
 	saw(t, newTestSuite(t, withChild()).run(t.Context(), check{needs: needProcess, run: func(t *trial) {
 		c := t.child()
 		key := t.key("")
-		first := c.acquire(key, long)
+		first := c.acquire(key, t.long)
 		if first.Token == 0 || time.Until(first.Deadline) <= 0 {
 			t.Errorf(Hygiene, "acquire: got %+v, want a token and a deadline", first)
 		}
-		if a := c.do(command{Do: "acquire", Key: key, TTL: long}); !a.Held {
+		if a := c.do(command{Do: "acquire", Key: key, TTL: t.long}); !a.Held {
 			t.Errorf(Hygiene, "a second acquire: got %+v, want that it is held", a)
 		}
 		if a := c.do(command{Do: "extend", Key: key}); a.Error != "" || a.Token != first.Token || !a.Deadline.After(first.Deadline) {

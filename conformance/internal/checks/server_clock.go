@@ -136,7 +136,7 @@ func (t *trial) decidesExpiry(
 // may keep a lease for longer than its TTL, so the reply is compared with that of control, which has
 // no delay.
 func (t *trial) readClock(holder, control, observer locker.Locker, latency time.Duration) clockReading {
-	lease := t.acquire(holder, t.key(word(8)), ttl(long), noExtend)
+	lease := t.acquire(holder, t.key(word(8)), ttl(t.long), noExtend)
 	defer t.release(holder, lease)
 	delayed := t.refused(observer, lease.Key)
 	prompt := t.refused(control, lease.Key)

@@ -182,6 +182,9 @@ type suite struct {
 	ahead func() time.Duration              // wallAhead, except in tests
 	late  func(due time.Time) time.Duration // time.Since, except in tests
 
+	longest time.Duration // the longest TTL that the backend is known to accept
+	long    time.Duration // longTTL, or longest if that is less
+
 	conns    connLimit
 	reported sync.Map // for each common problem, the name of the check that described it
 }
@@ -194,7 +197,7 @@ func slack() time.Duration {
 	return 100 * time.Millisecond
 }
 
-// newSuite opens a Locker to read its capabilities and measure its round trip.
+// newSuite opens a Locker to read its capabilities, and to measure its round trip and its longest TTL.
 func newSuite(ctx context.Context, h Harness) (_ *suite, err error) {
 	if h.Open == nil {
 		return nil, errors.New("conformance: Harness.Open is required")
@@ -217,19 +220,8 @@ func newSuite(ctx context.Context, h Harness) (_ *suite, err error) {
 	// round.
 	step := max(s.caps.Granularity, 1)
 	s.TTL = (max(s.TTL, s.caps.MinTTL) + step - 1).Truncate(step)
-	for range 5 {
-		began := time.Now()
-		lease, err := l.Acquire(ctx, locker.Request{Key: "conformance/" + rand.Text(), ID: rand.Text(), TTL: long, NoWait: true})
-		took := time.Since(began)
-		if err == nil {
-			err = l.Release(ctx, lease)
-		}
-		if err != nil {
-			return nil, fmt.Errorf("conformance: cannot acquire and release a free key: %w", err)
-		}
-		if s.rtt == 0 || took < s.rtt {
-			s.rtt = took
-		}
+	if err := s.measure(ctx, l); err != nil {
+		return nil, err
 	}
 	return s, nil
 }

@@ -62,7 +62,7 @@ func (t *trial) transfer(l locker.Locker, from locker.Lease, to locker.Request) 
 
 // refusesTransfer verifies that a lease cannot be transferred.
 func (t *trial) refusesTransfer(l locker.Locker, from locker.Lease, why string) {
-	if _, err := t.tryTransfer(l, from, t.request(from.Key, ttl(long))); !errors.Is(err, locker.ErrLost) {
+	if _, err := t.tryTransfer(l, from, t.request(from.Key, ttl(t.long))); !errors.Is(err, locker.ErrLost) {
 		t.Errorf(ifSucceeded(err, Hygiene), "Transfer of a lease that %s returned %v, want ErrLost", why, err)
 	}
 }
@@ -73,12 +73,12 @@ func transfers(t *trial) {
 	waiter, net := t.open()
 	observer, _ := t.open()
 	key := t.key("")
-	first := t.acquire(sender, key, ttl(long), labelled("sender"))
-	waiting := t.queueUp(waiter, net, observer, key, 1, ttl(long))
+	first := t.acquire(sender, key, ttl(t.long), labelled("sender"))
+	waiting := t.queueUp(waiter, net, observer, key, 1, ttl(t.long))
 
-	ticket := t.transfer(sender, first, t.request(key, ttl(long), labelled("ticket")))
+	ticket := t.transfer(sender, first, t.request(key, ttl(t.long), labelled("ticket")))
 	t.mustBeHeld(observer, key)
-	last := t.transfer(receiver, ticket, t.request(key, ttl(long), labelled("receiver")))
+	last := t.transfer(receiver, ticket, t.request(key, ttl(t.long), labelled("receiver")))
 	if _, err := sender.Extend(t.ctx, first); !errors.Is(err, locker.ErrLost) {
 		t.Errorf(ifSucceeded(err, Hygiene), "Extend of a lease that was transferred returned %v, want ErrLost", err)
 	}
@@ -96,7 +96,7 @@ func transfers(t *trial) {
 	t.undisturbed(waiter, t.granted(waiting, "the waiter gets the key after the receiver"))
 
 	// The sender can use the key again, whatever it has kept of the first lease.
-	t.undisturbed(sender, t.acquire(sender, key, ttl(long)))
+	t.undisturbed(sender, t.acquire(sender, key, ttl(t.long)))
 	embedding := struct{ locker.Transferer }{}
 	for layer := range layers(sender) {
 		if own, ok := layer.(locker.Transferer); ok {
@@ -112,15 +112,15 @@ func transferOnce(t *trial) {
 	receivers := t.lockers(3)
 	for range 5 {
 		key := t.key(word(8))
-		from := t.acquire(sender, key, ttl(long))
+		from := t.acquire(sender, key, ttl(t.long))
 		t.refusesTransfer(receivers[0], locker.Lease{Key: key, ID: from.ID, Token: from.Token + 1}, "has another token")
 		t.refusesTransfer(receivers[0], locker.Lease{Key: key, ID: t.request(key).ID, Token: from.Token}, "has another ID")
-		from = t.transfer(sender, from, t.request(key, ttl(long)))
+		from = t.transfer(sender, from, t.request(key, ttl(t.long)))
 
 		leases, errs := make([]locker.Lease, len(receivers)), make([]error, len(receivers))
 		var calls sync.WaitGroup
 		for i, l := range receivers {
-			to := t.request(key, ttl(long))
+			to := t.request(key, ttl(t.long))
 			calls.Go(func() { leases[i], errs[i] = t.tryTransfer(l, from, to) })
 		}
 		calls.Wait()
@@ -150,12 +150,12 @@ func transferExpiry(t *trial) {
 	receiver, _ := t.open()
 	observer, _ := t.open()
 	t.scenarios(func(t *trial, key string) {
-		short := t.transfer(receiver, t.acquire(sender, key, ttl(long)), t.request(key))
+		short := t.transfer(receiver, t.acquire(sender, key, ttl(t.long)), t.request(key))
 		t.expires(observer, short)
 		t.refusesTransfer(sender, short, "has expired")
 	}, func(t *trial, key string) {
 		short := t.acquire(sender, key)
-		longer := t.transfer(receiver, short, t.request(key, ttl(long)))
+		longer := t.transfer(receiver, short, t.request(key, ttl(t.long)))
 		t.pass(t.freed())
 		t.mustBeHeld(observer, key)
 		t.release(receiver, longer)
@@ -169,7 +169,7 @@ func transferFaults(t *trial) {
 	t.warm(receiver)
 	for range attempts {
 		key := t.key(word(8))
-		from, to := t.acquire(sender, key, ttl(long)), t.request(key, ttl(long))
+		from, to := t.acquire(sender, key, ttl(t.long)), t.request(key, ttl(t.long))
 		receiverNet.SwallowReply()
 		_, _ = t.tryTransfer(receiver, from, to) // it may or may not repeat itself
 		receiverNet.Heal()
@@ -183,12 +183,12 @@ func transferFaults(t *trial) {
 		func(ctx context.Context, lease locker.Lease) { _ = sender.Release(ctx, lease) },
 	} {
 		key := t.key(word(8))
-		from := t.acquire(sender, key, ttl(long))
+		from := t.acquire(sender, key, ttl(t.long))
 		senderNet.Hold()
 		ctx, cancel := t.timeout(t.TTL / 8)
 		late(ctx, from)
 		cancel()
-		lease := t.transfer(receiver, from, t.request(key, ttl(long)))
+		lease := t.transfer(receiver, from, t.request(key, ttl(t.long)))
 		senderNet.Heal()
 		_ = t.answered(func() error { return sender.Release(t.ctx, from) }) // follows the late call
 		t.mustBeHeld(observer, key)

@@ -20,7 +20,7 @@ type reader struct {
 // read acquires a shared lease on a key that no writer holds or waits for, or ends the check. The
 // lease is long unless change sets a TTL.
 func (t *trial) read(l locker.Locker, key string, change ...func(*locker.Request)) reader {
-	req := t.request(key, append([]func(*locker.Request){asReader, noWait, ttl(long)}, change...)...)
+	req := t.request(key, append([]func(*locker.Request){asReader, noWait, ttl(t.long)}, change...)...)
 	lease, err := l.Acquire(t.ctx, req)
 	if err != nil {
 		t.Fatalf(Liveness, "a reader cannot acquire %q, which has no writer: %v", key, err)

@@ -90,7 +90,7 @@ func handover(t *trial) {
 	next, nextNet := t.open()
 	observer, _ := t.open()
 	key := t.key("")
-	lease := t.acquire(holder, key, ttl(long))
+	lease := t.acquire(holder, key, ttl(t.long))
 	// Time a plain call next to each handoff, as a measure of how busy the machine is.
 	round := func() (took, calls []time.Duration) {
 		for range handovers {
@@ -133,7 +133,7 @@ func lostWakeup(t *trial) {
 		b, net := t.open()
 		observer, _ := t.open()
 		key := t.key(strconv.Itoa(i))
-		lease := t.acquire(a, key, ttl(long))
+		lease := t.acquire(a, key, ttl(t.long))
 		granted := t.queueUp(b, net, observer, key, 1, withFirstTTL(i))
 		if !poll(t.soon(), func() bool { return net.Has(label) }) {
 			t.Skipf("no connection has the label %q; see Network.LabelBy", label)
@@ -168,7 +168,7 @@ func fair(t *trial) {
 	holder, _ := t.open()
 	observer, _ := t.open()
 	key := t.key("")
-	lease := t.acquire(holder, key, ttl(long))
+	lease := t.acquire(holder, key, ttl(t.long))
 	tokens := make([]uint64, waiters)
 	var served atomic.Int64
 	for n := range waiters {
@@ -307,7 +307,7 @@ func oneRemoteWaiter(t *trial) {
 func (t *trial) loneWaiter() (stop func() int64) {
 	holder, _ := t.open()
 	client, net := t.client()
-	lease := t.acquire(holder, t.key("baseline"), ttl(long))
+	lease := t.acquire(holder, t.key("baseline"), ttl(t.long))
 	requests := net.Naming(lease.Key)
 	ctx, cancel := context.WithCancel(t.ctx)
 	t.spawn(func() { _, _ = client.Acquire(ctx, lease.Key) })
@@ -321,7 +321,7 @@ func (t *trial) loneWaiter() (stop func() int64) {
 
 func smallPool(t *trial) {
 	waiters := t.many(50)
-	others, _ := t.client(locker.WithTTL(long)) // its renewals would only load the server
+	others, _ := t.client(locker.WithTTL(t.long)) // its renewals would only load the server
 	l := t.openSmall()
 	client := t.clientOf(l)
 	lock, err := client.Acquire(t.ctx, t.key("held"))

@@ -39,7 +39,7 @@ func waitedGrant(t *trial) {
 	t.parallel(12, func(i int) {
 		waiter, net := t.open()
 		key := t.key(strconv.Itoa(i))
-		held := t.acquire(holder, key, ttl(long))
+		held := t.acquire(holder, key, ttl(t.long))
 		granted := t.queueUp(waiter, net, observer, key, 1, withFirstTTL(i/8))
 		if i%2 == 0 {
 			net.Delay(t.TTL/10, t.TTL/10) // delays the notification
@@ -68,8 +68,8 @@ func withdrawnWhileWaiting(t *trial) {
 	observer, _ := t.open()
 	l, net := t.open()
 	t.parallel(4, func(i int) {
-		held := t.acquire(holder, t.key(strconv.Itoa(i)), ttl(long))
-		req := t.request(held.Key, ttl(long))
+		held := t.acquire(holder, t.key(strconv.Itoa(i)), ttl(t.long))
+		req := t.request(held.Key, ttl(t.long))
 		ctx, cancel := t.timeout(2 * (t.TTL + t.slack)) // a withdrawn wait need not return before its context ends
 		defer cancel()
 		answer := make(chan error, 1)
@@ -98,7 +98,7 @@ func wakeUpsReturn(t *trial) {
 	holder, _ := t.open()
 	observer, _ := t.open()
 	waiter, net := t.open()
-	lease := t.acquire(holder, t.key("before"), ttl(long))
+	lease := t.acquire(holder, t.key("before"), ttl(t.long))
 	ctx, giveUp := context.WithCancel(t.ctx)
 	defer giveUp()
 	before, ended := t.beforeWait(observer, lease.Key, waiter, net), make(chan struct{})
@@ -119,7 +119,7 @@ func wakeUpsReturn(t *trial) {
 	atOnce := 3*t.rtt + t.slack
 	timeout := 5*max(t.TTL, t.caps.Fallback) + t.slack
 	took := func() time.Duration {
-		lease := t.acquire(holder, t.key("after"), ttl(long))
+		lease := t.acquire(holder, t.key("after"), ttl(t.long))
 		before, granted := asked(net), make(chan grant, 1)
 		t.spawn(func() {
 			for t.ctx.Err() == nil { // each connection of a pool may fail once after a reset

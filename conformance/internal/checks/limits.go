@@ -1,0 +1,80 @@
+package checks
+
+import (
+	"context"
+	"crypto/rand"
+	"errors"
+	"fmt"
+	"time"
+
+	"github.com/locker/locker"
+)
+
+// longTTL is a TTL that outlasts a check. A key with such a lease cannot become free by expiry.
+// Checks use suite.long, which is less if the backend refuses it.
+const longTTL = time.Minute
+
+// allowed returns d, or the backend's longest TTL if that is less.
+func (s *suite) allowed(d time.Duration) time.Duration { return min(d, s.longest) }
+
+// measure sets the longest TTL and the round trip.
+func (s *suite) measure(ctx context.Context, l locker.Locker) error {
+	if err := s.findLongest(ctx, l); err != nil {
+		return err
+	}
+	s.long = s.allowed(longTTL)
+	for range 4 {
+		if _, err := s.sample(ctx, l, s.long); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// findLongest asks for the longest TTL that a check needs. If the backend refuses it, findLongest
+// searches for the backend's limit, to the second.
+func (s *suite) findLongest(ctx context.Context, l locker.Locker) error {
+	wanted := min(max(longTTL, 20*s.TTL, 3*s.TTL+3*s.Cluster.Election), locker.MaxTTL)
+	refused, err := s.sample(ctx, l, wanted)
+	if !refused {
+		s.longest = wanted
+		return err
+	}
+	// With less than this, the leases that must outlast a check would expire during it.
+	s.longest = min(max(defaultTTL, 5*s.TTL), longTTL)
+	if _, err := s.sample(ctx, l, s.longest); err != nil {
+		return err
+	}
+	for tooLong := wanted; tooLong-s.longest >= 2*time.Second; {
+		middle := ((s.longest + tooLong) / 2).Round(time.Second)
+		switch refused, err := s.sample(ctx, l, middle); {
+		case refused:
+			tooLong = middle
+		case err != nil:
+			return err
+		default:
+			s.longest = middle
+		}
+	}
+	return nil
+}
+
+// sample acquires and releases a new key, and keeps the fastest Acquire as the round trip. It
+// reports whether the error can be a refusal of the TTL, for which the contract has no sentinel.
+func (s *suite) sample(ctx context.Context, l locker.Locker, ttl time.Duration) (refused bool, err error) {
+	const failure = "conformance: cannot acquire and release a free key with a TTL of %v: %w"
+	began := time.Now()
+	lease, err := l.Acquire(ctx, locker.Request{Key: "conformance/" + rand.Text(), ID: rand.Text(), TTL: ttl, NoWait: true})
+	took := time.Since(began)
+	if err != nil {
+		outage := ctx.Err() != nil || errors.Is(err, locker.ErrUnavailable)
+		return !outage, fmt.Errorf(failure, ttl, err)
+	}
+	if err := l.Release(ctx, lease); err != nil {
+		return false, fmt.Errorf(failure, ttl, err)
+	}
+	if s.rtt == 0 || took < s.rtt {
+		s.rtt = took
+	}
+	return false, nil
+}

@@ -9,10 +9,8 @@ import (
 
 	"github.com/locker/locker"
 	"github.com/locker/locker/internal/backend"
+	"github.com/locker/locker/internal/pace"
 )
-
-// slowReply is how long a poll may be outstanding before a wait that ends reports an outage.
-const slowReply = time.Second
 
 var errFinished = errors.New("the request was released or withdrawn: retry with a new ID")
 
@@ -34,7 +32,7 @@ func (b *Backend) Acquire(ctx context.Context, req locker.Request) (lease locker
 		_, plainlyHeld := err.(*locker.HeldError) //nolint:errorlint // a plain result stays plain
 		switch {
 		case err == nil, plainlyHeld:
-		case !a.wrote:
+		case !a.wrote: // so the caller has nothing to withdraw
 			err = backend.Refused(err)
 		case errors.Is(err, locker.ErrRefused):
 			err = afterWrite{err}
@@ -69,12 +67,19 @@ type acquisition struct {
 	demand    *demand      // nil until the key is refused
 }
 
+// Many locks are held briefly, so a waiter's first pauses are short: 1/8 and 3/8 of the poll interval.
+const (
+	firstPollDivisor = 8
+	pollGrowth       = 3
+)
+
+// run looks at the key, and pauses between looks, until the key is granted or the call fails.
 func (a *acquisition) run(ctx context.Context) (locker.Lease, error) {
-	poll := a.opts.PollInterval
 	w := a.startWait(a.req.Key)
 	defer w.end()
-	var held error // the result of the previous poll
-	for delay := poll / 8; ; delay = min(3*delay, poll) {
+	var held error // the latest refusal; nil until the call has begun to wait
+	delay := a.opts.PollInterval / firstPollDivisor
+	for {
 		a.giveWay(ctx)
 		start := time.Now()
 		lease, err := a.try(ctx)
@@ -86,11 +91,12 @@ func (a *acquisition) run(ctx context.Context) (locker.Lease, error) {
 			held = err
 			nextNotice := a.noteRefusal(a.seen.Token)
 			w.pause(ctx, jitter(delay), a.seen, a.lookBy(ctx, nextNotice))
-		case held == nil || ctx.Err() == nil:
+			delay = min(pollGrowth*delay, a.opts.PollInterval)
+		case held == nil, ctx.Err() == nil: // anything but the end of a wait
 			return locker.Lease{}, err
-		case time.Since(start) > slowReply:
+		case time.Since(start) > pace.Silence: // the wait ended while the store was silent
 			return locker.Lease{}, backend.Unavailable(err)
-		default:
+		default: // the wait ended, and the key was held at the last look
 			return locker.Lease{}, fmt.Errorf("%w: %w", ctx.Err(), held)
 		}
 	}
@@ -111,7 +117,8 @@ func (a *acquisition) timeToSpare(ctx context.Context) time.Duration {
 		look = a.follows.grantTook
 	}
 	grant := 3 * look // a read, and a write that may be twice as slow
-	slack := min(timerSlack, deadline.Sub(a.began)/4)
+	wholeWait := deadline.Sub(a.began)
+	slack := min(timerSlack, wholeWait/4)
 	return time.Until(deadline) - grant - slack
 }
 
@@ -130,7 +137,8 @@ func (a *acquisition) lookBy(ctx context.Context, nextNotice time.Time) time.Dur
 
 // try takes the key if it is free.
 func (a *acquisition) try(ctx context.Context) (locker.Lease, error) {
-	req, start := a.req, time.Now()
+	start := time.Now()
+	req := a.req
 	lease := locker.Lease{Key: req.Key, ID: req.ID, Holder: req.Holder, TTL: req.TTL}
 	err := a.grantInOneStep(ctx, &lease)
 	if errors.Is(err, errReadFirst) {
@@ -149,7 +157,8 @@ func (a *acquisition) decide(ctx context.Context, lease *locker.Lease, e Entry) 
 	case a.finished.Has(lease.ID): // checked after the read: see withdraw
 		return errFinished
 	case e.heldBy(lease.ID): // a repeated request keeps its token
-		lease.Token, a.wrote = e.Token, true
+		lease.Token = e.Token
+		a.wrote = true
 	case e.held():
 		return &locker.HeldError{Key: lease.Key, Holder: e.Holder, Remaining: e.remaining()}
 	case e.Version == "" && a.prunes:
@@ -158,8 +167,12 @@ func (a *acquisition) decide(ctx context.Context, lease *locker.Lease, e Entry) 
 		lease.Token = e.nextToken()
 	}
 	err := a.grant(ctx, lease, e.Version)
-	a.wrote = a.wrote || !errors.Is(err, ErrConflict) && !errors.Is(err, locker.ErrRefused)
-	if errors.Is(err, ErrConflict) && !a.req.NoWait {
+	lostRace := errors.Is(err, ErrConflict)
+	wroteNothing := lostRace || errors.Is(err, locker.ErrRefused)
+	if !wroteNothing {
+		a.wrote = true
+	}
+	if lostRace && !a.req.NoWait {
 		a.noteRefusal(e.Token) // a distant process can lose every race without ever seeing a holder
 	}
 	return err
@@ -180,7 +193,8 @@ func (a *acquisition) noteGrant(lease *locker.Lease, took time.Duration) {
 // token must come from that read: the key may have been used and pruned since the previous one.
 func (a *acquisition) create(ctx context.Context, missing Entry) error {
 	// Half a tick exceeds the tokens of an older record that an operator deleted during this tick.
-	_, err := a.put(ctx, a.req.Key, "", Record{Token: micros(missing.Now.Add(a.resolution / 2))})
+	token := micros(missing.Now.Add(a.resolution / 2))
+	_, err := a.put(ctx, a.req.Key, "", Record{Token: token})
 	return cmp.Or(err, ErrConflict)
 }
 

@@ -48,7 +48,10 @@ func holding(key string, e Entry) locker.Holding {
 	if !e.held() {
 		return h
 	}
-	h.ID, h.Holder, h.Token, h.Remaining = e.ID, e.Holder, e.Token, e.remaining()
+	h.ID = e.ID
+	h.Holder = e.Holder
+	h.Token = e.Token
+	h.Remaining = e.remaining()
 	if e.Token <= micros(e.Written) { // the token is the time of the grant
 		h.Since = time.UnixMicro(int64(e.Token))
 	}
@@ -59,18 +62,28 @@ func holding(key string, e Entry) locker.Holding {
 func (b *Backend) List(ctx context.Context) iter.Seq2[locker.Holding, error] {
 	return func(yield func(locker.Holding, error) bool) {
 		var previous []Entry
-		for cursor, more := "", true; more; {
+		cursor := ""
+		for {
 			page, next, err := b.listPage(ctx, cursor, previous)
 			if err != nil {
 				yield(locker.Holding{}, err)
 				return
 			}
 			for _, e := range page {
-				if e = b.withAllowance(e); e.held() && !isReserved(e.Key) && !yield(holding(e.Key, e), nil) {
+				e = b.withAllowance(e)
+				isHeldLock := e.held() && !isReserved(e.Key)
+				if !isHeldLock {
+					continue
+				}
+				if !yield(holding(e.Key, e), nil) {
 					return
 				}
 			}
-			previous, cursor, more = page, next, next != ""
+			if next == "" {
+				return
+			}
+			previous = page
+			cursor = next
 		}
 	}
 }
@@ -81,7 +94,8 @@ func (b *Backend) listPage(ctx context.Context, cursor string, previous []Entry)
 		if !ok {
 			return fmt.Errorf("the store cannot list records: %w", errors.ErrUnsupported)
 		}
-		if page, next, err = lister.List(ctx, cursor); err != nil {
+		page, next, err = lister.List(ctx, cursor)
+		if err != nil {
 			return err
 		}
 		return verifyPage(page, previous, cursor, next)

@@ -10,6 +10,7 @@ import (
 
 	"github.com/locker/locker"
 	"github.com/locker/locker/internal/backend"
+	"github.com/locker/locker/internal/pace"
 )
 
 // Options configures a Backend. The zero value is valid.
@@ -29,6 +30,15 @@ type Options struct {
 	Logger *slog.Logger
 }
 
+const (
+	// defaultPollInterval costs the store about three reads a second for each waiter.
+	defaultPollInterval = 300 * time.Millisecond
+	// minPollInterval keeps a waiter from reading in a busy loop.
+	minPollInterval = time.Millisecond
+	// maxClockError catches a CoarseClock that reports in the wrong unit.
+	maxClockError = time.Hour
+)
+
 // Backend is a [locker.Locker], [locker.Inspector], [locker.Lister], [locker.Breaker] and
 // [locker.RecordStore] on a Store. If the Store is a [Renewer], it renews leases in batches.
 type Backend struct {
@@ -41,10 +51,10 @@ type Backend struct {
 	allowance  time.Duration // its resolution and skew
 	prunes     bool          // records are deleted without a floor
 
-	finished  backend.Finished // requests that must not be granted again
-	released  backend.Finished // leases that this Backend has released, or may have
-	releases  recent[*lastRelease]
-	demands   recent[*demand]
+	finished  backend.Finished     // requests that must not be granted again
+	released  backend.Finished     // leases that this Backend has released, or may have
+	releases  recent[*lastRelease] // by key; see turn.go
+	demands   recent[*demand]      // by key; see notice.go
 	waiters   waiters
 	followers followers
 	repeats   repeater // of writes
@@ -57,27 +67,30 @@ type Backend struct {
 // while the Backend is in use.
 func New(ctx context.Context, store Store, opts Options) (*Backend, error) {
 	opts.Name = cmp.Or(opts.Name, "cas")
-	opts.PollInterval = cmp.Or(opts.PollInterval, 300*time.Millisecond)
+	opts.PollInterval = cmp.Or(opts.PollInterval, defaultPollInterval)
 	opts.Logger = cmp.Or(opts.Logger, slog.New(slog.DiscardHandler))
 	switch {
 	case store == nil:
 		return nil, backend.Wrap(opts.Name, "open", "", errors.New("the store is nil"))
-	case opts.PollInterval < time.Millisecond:
+	case opts.PollInterval < minPollInterval:
 		return nil, backend.Wrap(opts.Name, "open", "", errors.New("the poll interval must be at least 1ms"))
 	}
 	b := &Backend{store: store, opts: opts, gate: backend.NewGate(), wrote: make(chan struct{}, 1)}
 	b.followers.byKey = make(map[string]*follower)
-	b.releases.lifetime = max(b.turnLength(), slowReply)
+	b.releases.lifetime = max(b.turnLength(), pace.Silence)
 	b.demands.lifetime = b.turnLength()
-	if b.records, _ = store.(locker.RecordStore); b.records == nil {
+	if records, ok := store.(locker.RecordStore); ok {
+		b.records = records
+	} else {
 		b.records = chunks{b}
 	}
 	if clock, ok := store.(CoarseClock); ok {
 		resolution, skew := clock.ClockError()
-		if min(resolution, skew) < 0 || max(resolution, skew) > time.Hour {
+		if min(resolution, skew) < 0 || max(resolution, skew) > maxClockError {
 			return nil, backend.Wrap(opts.Name, "open", "", errors.New("the clock's resolution and skew must not be negative, and must be at most 1h"))
 		}
-		b.resolution, b.allowance = resolution, resolution+skew
+		b.resolution = resolution
+		b.allowance = resolution + skew
 	}
 	b.startCollector(ctx)
 	return b, nil
@@ -97,7 +110,8 @@ func (b *Backend) Capabilities() locker.Capabilities {
 		Labels:    true,
 	}
 	if _, ok := b.store.(Streamer); ok {
-		caps.Notifies, caps.Fallback = true, b.maxSilence()
+		caps.Notifies = true
+		caps.Fallback = b.maxSilence()
 	}
 	return caps
 }
@@ -144,28 +158,35 @@ func (b *Backend) update(ctx context.Context, key string, decide func(context.Co
 	return b.repeats.do(ctx, func(ctx context.Context) error { return b.contend(ctx, key, decide) })
 }
 
+// conflictPause is the first pause between writers that keep colliding: about one nearby round trip.
+const conflictPause = 2 * time.Millisecond
+
 // contend makes attempts until one meets no conflict: the second at once, and then with a growing pause.
+// It gives up if the conflicts go on although the record that it reads does not change.
 func (b *Backend) contend(ctx context.Context, key string, decide func(context.Context, Entry) error) error {
 	var last Entry
-	var delay time.Duration
-	for changed := time.Now(); ctx.Err() == nil; delay = min(2*delay+2*time.Millisecond, b.opts.PollInterval) {
+	changedAt := time.Now()
+	for retry := 0; ctx.Err() == nil; retry++ {
 		err := b.attempt(ctx, key, func(ctx context.Context, e Entry) error {
 			if e.Version != last.Version || e.Token != last.Token {
-				last, changed = e, time.Now()
+				last = e
+				changedAt = time.Now()
 			}
 			return decide(ctx, e)
 		})
 		switch {
 		case !errors.Is(err, ErrConflict):
 			return err
-		case time.Since(changed) > attemptTimeout:
+		case time.Since(changedAt) > attemptTimeout:
 			return errStaleReads
 		}
-		sleep(ctx, jitter(delay))
+		delay := backoffFromZero(retry, conflictPause, b.opts.PollInterval)
+		pace.Sleep(ctx, jitter(delay))
 	}
 	return ctx.Err()
 }
 
+// attempt reads the key once and calls decide, all within attemptTimeout.
 func (b *Backend) attempt(ctx context.Context, key string, decide func(context.Context, Entry) error) error {
 	return within(ctx, attemptTimeout, func(ctx context.Context) error {
 		entry, err := b.get(ctx, key)
@@ -181,7 +202,8 @@ func within(ctx context.Context, timeout time.Duration, f func(context.Context) 
 	deadline := time.Now().Add(timeout)
 	ctx, cancel := context.WithDeadline(ctx, deadline)
 	defer cancel()
-	if err := f(ctx); time.Now().Before(deadline) {
+	err := f(ctx)
+	if time.Now().Before(deadline) {
 		return err
 	}
 	return errTimeout

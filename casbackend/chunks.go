@@ -66,7 +66,8 @@ func (c chunks) withHead(ctx context.Context, key string, f func(context.Context
 	key = fmt.Sprintf("%s%x", recordPrefix, sha256.Sum256([]byte(key)))
 	return c.update(ctx, key, func(ctx context.Context, e Entry) error {
 		h := head{entry: e}
-		if h.entry.Key = key; e.TTL > 0 {
+		h.entry.Key = key
+		if e.TTL > 0 { // otherwise there is no record, or it was deleted
 			if err := json.Unmarshal([]byte(e.Holder), &h); err != nil {
 				return fmt.Errorf("the stored record is damaged: %w", err)
 			}
@@ -114,10 +115,17 @@ func (c chunks) ClaimRecord(ctx context.Context, key string, token uint64) (rec 
 		if h.Fence > token {
 			return locker.ErrStaleToken
 		}
-		if rec, err = c.load(ctx, key, h); err != nil || h.Fence == token {
+		rec, err = c.load(ctx, key, h)
+		if err != nil {
 			return err
 		}
-		h.Fence, h.Seq, rec.Token, rec.Seq = token, 0, token, 0
+		if h.Fence == token { // a repeated claim
+			return nil
+		}
+		h.Fence = token
+		h.Seq = 0
+		rec.Token = token
+		rec.Seq = 0
 		return c.saveHead(ctx, h)
 	})
 	return rec, err
@@ -136,36 +144,58 @@ func (c chunks) WriteRecord(ctx context.Context, rec locker.Record) error {
 		if h.Fence != rec.Token || h.Seq > rec.Seq {
 			return locker.ErrStaleToken
 		}
-		if len(rec.Value) <= inlineSize {
-			h.Seq, h.Value, h.Chunks = rec.Seq, rec.Value, 0
-			return c.saveHead(ctx, h)
+		if len(rec.Value) > inlineSize {
+			return c.writeChunks(ctx, h, rec)
 		}
-		parts, bank, id := slices.Collect(slices.Chunk(rec.Value, chunkSize)), 1-h.Bank, rand.Text()
-		entries, err := c.getAll(ctx, h.chunkKeys(bank, len(parts)))
-		if err != nil {
-			return err
-		}
-		h.Extent = max(h.Extent, len(parts))
-		if err := c.saveHead(ctx, h); err != nil {
-			return err
-		}
-		if err := inParallel(len(parts), func(i int) error {
-			return c.replace(ctx, &entries[i], Record{ID: id, Holder: base64.StdEncoding.EncodeToString(parts[i]), TTL: forever})
-		}); err != nil {
-			return err
-		}
-		h.Seq, h.Value, h.Bank, h.Chunks, h.entry.ID = rec.Seq, nil, bank, len(parts), id
+		h.Seq = rec.Seq
+		h.Value = rec.Value
+		h.Chunks = 0
 		return c.saveHead(ctx, h)
 	})
+}
+
+// writeChunks saves a value that does not fit in the head. It follows the four steps of [chunks].
+func (c chunks) writeChunks(ctx context.Context, h *head, rec locker.Record) error {
+	parts := slices.Collect(slices.Chunk(rec.Value, chunkSize))
+	spareBank := 1 - h.Bank
+	id := rand.Text()
+	entries, err := c.getAll(ctx, h.chunkKeys(spareBank, len(parts)))
+	if err != nil {
+		return err
+	}
+
+	h.Extent = max(h.Extent, len(parts))
+	if err := c.saveHead(ctx, h); err != nil {
+		return err
+	}
+
+	err = inParallel(len(parts), func(i int) error {
+		label := base64.StdEncoding.EncodeToString(parts[i])
+		return c.replace(ctx, &entries[i], Record{ID: id, Holder: label, TTL: forever})
+	})
+	if err != nil {
+		return err
+	}
+
+	h.Seq = rec.Seq
+	h.Value = nil
+	h.Bank = spareBank
+	h.Chunks = len(parts)
+	h.entry.ID = id
+	return c.saveHead(ctx, h)
 }
 
 // DeleteRecord follows the steps of a write. It keeps an empty head until the chunks are released,
 // so that a repeated call can finish the work.
 func (c chunks) DeleteRecord(ctx context.Context, key string) error {
 	return c.withHead(ctx, key, func(ctx context.Context, h *head) error {
-		entries, err := c.getAll(ctx, slices.Concat(h.chunkKeys(0, h.Extent), h.chunkKeys(1, h.Extent)))
-		if err != nil || h.entry.TTL == 0 {
+		bothBanks := slices.Concat(h.chunkKeys(0, h.Extent), h.chunkKeys(1, h.Extent))
+		entries, err := c.getAll(ctx, bothBanks)
+		if err != nil {
 			return err
+		}
+		if h.entry.TTL == 0 { // there is no record
+			return nil
 		}
 		*h = head{Extent: h.Extent, entry: h.entry}
 		if err := c.saveHead(ctx, h); err != nil {
@@ -187,9 +217,12 @@ func (c chunks) DeleteRecord(ctx context.Context, key string) error {
 	})
 }
 
+// maxParallel is half of a Limiter's otherSlots, so that one call leaves room for acquires.
+const maxParallel = 4
+
 // inParallel calls f for 0 to n-1, a few at a time, and returns one of the errors.
 func inParallel(n int, f func(int) error) error {
-	errs := make([]error, min(n, 4))
+	errs := make([]error, min(n, maxParallel))
 	var workers sync.WaitGroup
 	for w := range errs {
 		workers.Go(func() {

@@ -5,6 +5,8 @@ import (
 	"errors"
 	"slices"
 	"time"
+
+	"github.com/locker/locker/internal/pace"
 )
 
 // How long a record outlives its lease. A Pruner's records stay longer, because creating one again
@@ -27,15 +29,20 @@ func (b *Backend) startCollector(ctx context.Context) {
 	c := collector{Backend: b}
 	switch store := b.store.(type) {
 	case Deleter:
-		c.retention, c.expired, c.remove = retention, store.Expired, b.deleteBelowFloor
+		c.retention = retention
+		c.expired = store.Expired
+		c.remove = b.deleteBelowFloor
 	case Pruner:
-		c.retention, c.expired, c.remove = pruneRetention, store.Expired, b.prune
+		c.retention = pruneRetention
+		c.expired = store.Expired
+		c.remove = b.prune
 		b.prunes = true
 	default:
 		return
 	}
 	c.retention += b.allowance
-	if len(c.collectBatch(ctx)) > 0 {
+	deleted := c.collectBatch(ctx)
+	if len(deleted) > 0 { // there may be more
 		b.wakeCollector()
 	}
 	b.gate.Go(c.run)
@@ -48,34 +55,48 @@ func (b *Backend) wakeCollector() {
 	}
 }
 
+// scansPerWrite is how many scans follow a write. They are half a retention period apart, so the last
+// one finds that record old enough to delete.
+const scansPerWrite = 3
+
 // run deletes unused records until ctx is done. It pauses once this Backend's last write is old
 // enough to have been deleted, so that an idle client sends nothing.
 func (c collector) run(ctx context.Context) {
-	const rounds = 3 // after each write
-	for left := 0; ctx.Err() == nil; left-- {
-		if left == 0 {
+	scansLeft := 0
+	for ctx.Err() == nil {
+		if scansLeft == 0 {
 			select {
 			case <-c.wrote:
-				left = rounds
+				scansLeft = scansPerWrite
 			case <-ctx.Done():
 			}
 		}
-		sleep(ctx, c.retention/2)
+		pace.Sleep(ctx, c.retention/2)
 		select {
 		case <-c.wrote:
-			left = rounds + 1
+			scansLeft = scansPerWrite // this scan comes too soon after the write to count
 		default:
+			scansLeft--
 		}
-		for previous := []Entry(nil); ctx.Err() == nil; {
-			batch := c.collectBatch(ctx)
-			// A batch that repeats was not deleted, as under row-level security without a policy for
-			// DELETE. A Deleter's batch that is smaller than the one before has caught up with new
-			// expiries. A Pruner filters a listing, so the sizes of its batches mean nothing.
-			if len(batch) == 0 || previous != nil && batch[0].Key == previous[0].Key || !c.prunes && len(batch) < len(previous) {
-				break
-			}
-			previous = batch
+		c.scan(ctx)
+	}
+}
+
+// scan deletes batches of unused records for as long as that makes progress.
+func (c collector) scan(ctx context.Context) {
+	var previous []Entry
+	for ctx.Err() == nil {
+		batch := c.collectBatch(ctx)
+		empty := len(batch) == 0
+		// A batch that repeats was not deleted, as under row-level security without a policy for DELETE.
+		undeletable := startAlike(batch, previous)
+		// A Deleter's batch that is smaller than the one before has caught up with new expiries.
+		// A Pruner filters a listing, so the sizes of its batches mean nothing.
+		caughtUp := !c.prunes && len(batch) < len(previous)
+		if empty || undeletable || caughtUp {
+			return
 		}
+		previous = batch
 	}
 }
 
@@ -110,8 +131,9 @@ func (b *Backend) deleteBelowFloor(ctx context.Context, entries []Entry) ([]Entr
 
 // prune keeps a record whose token is not well behind the clock, which supplies the key's next token.
 func (b *Backend) prune(ctx context.Context, entries []Entry) ([]Entry, error) {
+	margin := pruneRetention/2 + b.allowance // how far the clock can be set back without harm
 	entries = slices.DeleteFunc(entries, func(e Entry) bool {
-		return e.Token >= micros(e.Now.Add(-pruneRetention/2-b.allowance))
+		return e.Token >= micros(e.Now.Add(-margin))
 	})
 	return entries, inParallel(len(entries), func(i int) error {
 		if err := b.store.(Pruner).Prune(ctx, entries[i].Key, entries[i].Version); !errors.Is(err, ErrConflict) {

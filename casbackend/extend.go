@@ -9,6 +9,7 @@ import (
 
 	"github.com/locker/locker"
 	"github.com/locker/locker/internal/backend"
+	"github.com/locker/locker/internal/pace"
 )
 
 var errForeign = errors.New("the lease was granted by another backend")
@@ -35,22 +36,23 @@ func (b *Backend) ExtendBatch(ctx context.Context, leases []locker.Lease) []lock
 	results := make([]locker.ExtendResult, 0, len(leases))
 	for batch := range slices.Chunk(leases, maxRenewals) {
 		start := time.Now()
-		versions, err := b.renew(ctx, batch)
+		versions, batchErr := b.renew(ctx, batch)
+		renewReplied := versions != nil
 		for i, lease := range batch {
 			result := locker.ExtendResult{Lease: lease}
 			switch {
-			case versions != nil && versions[i] != "":
+			case renewReplied && versions[i] != "":
 				noteWrite(&result.Lease, versions[i], start)
-			case err != nil:
-				result.Err = backend.Wrap(b.opts.Name, "extend", lease.Key, err)
-			default:
-				if versions != nil {
+			case batchErr != nil:
+				result.Err = backend.Wrap(b.opts.Name, "extend", lease.Key, batchErr)
+			default: // Renew has skipped this lease, or was not called
+				if renewReplied {
 					lease.State = lease.State.(lastWrite).outdated() // the record has probably changed
 				}
-				holdsUpBatch := versions != nil && len(batch) > 1
+				holdsUpBatch := renewReplied && len(batch) > 1
 				result.Lease, result.Err = b.extendOne(ctx, lease, holdsUpBatch)
 				if errors.Is(result.Err, locker.ErrUnavailable) {
-					err = errors.Unwrap(result.Err) // spares the store the remaining leases
+					batchErr = errors.Unwrap(result.Err) // spares the store the remaining leases
 				}
 			}
 			results = append(results, result)
@@ -63,11 +65,15 @@ func (b *Backend) ExtendBatch(ctx context.Context, leases []locker.Lease) []lock
 // requests. Its lease then fails, and a Client retries it apart from the others.
 const batchPatience = 250 * time.Millisecond
 
+// readsPerWrite is the time of those few requests, as a multiple of the time that the read took.
+const readsPerWrite = 4
+
 var errBlocked = backend.Unavailable(errors.New("a record of the batch could not be written in time: another transaction may have locked it"))
 
 // extendOne renews a lease with Put.
 func (b *Backend) extendOne(ctx context.Context, lease locker.Lease, holdsUpBatch bool) (locker.Lease, error) {
-	renewed, start := lease, time.Now()
+	start := time.Now()
+	renewed := lease
 	err := b.call(context.WithValue(ctx, renewalKey{}, true), "extend", lease.Key, func(ctx context.Context) error {
 		if err := backend.CheckKey(lease.Key); err != nil {
 			return err
@@ -78,11 +84,16 @@ func (b *Backend) extendOne(ctx context.Context, lease locker.Lease, holdsUpBatc
 		err := b.overwrite(ctx, lease, func(ctx context.Context, old Version) error {
 			if holdsUpBatch && patience == nil {
 				read := time.Since(start)
-				patience = time.AfterFunc(batchPatience+4*read, giveUp)
+				patience = time.AfterFunc(batchPatience+readsPerWrite*read, giveUp)
 			}
 			return b.grant(ctx, &renewed, old)
 		})
-		if patience != nil && !patience.Stop() && err != nil && !errors.Is(err, locker.ErrLost) {
+		gaveUp := false
+		if patience != nil {
+			gaveUp = !patience.Stop()
+		}
+		undecided := err != nil && !errors.Is(err, locker.ErrLost)
+		if gaveUp && undecided {
 			return errBlocked
 		}
 		return err
@@ -109,7 +120,8 @@ func (b *Backend) renew(ctx context.Context, leases []locker.Lease) ([]Version, 
 	err := b.enter(ctx, func(ctx context.Context) error {
 		return within(ctx, attemptTimeout, func(ctx context.Context) (err error) {
 			b.wakeCollector()
-			if versions, err = renewer.Renew(ctx, entries); err == nil && len(versions) != len(entries) {
+			versions, err = renewer.Renew(ctx, entries)
+			if err == nil && len(versions) != len(entries) {
 				err = violation("Renew did not return one version for each entry")
 			}
 			return err
@@ -124,14 +136,15 @@ func (b *Backend) renew(ctx context.Context, leases []locker.Lease) ([]Version, 
 // lastWrite is the State of a lease.
 type lastWrite struct {
 	version   Version
-	expires   time.Time // by the local clock, and no later than at the store
-	turn      turn
-	grantTook time.Duration
+	expires   time.Time     // by the local clock, and no later than at the store
+	turn      turn          // to which the grant belongs
+	grantTook time.Duration // how long the look took that got the lease
 }
 
 // outdated returns the state of a lease whose record must be read before the next write.
 func (w lastWrite) outdated() lastWrite {
-	w.version, w.expires = "", time.Time{}
+	w.version = ""
+	w.expires = time.Time{}
 	return w
 }
 
@@ -142,8 +155,10 @@ func recordOf(lease locker.Lease) Record {
 // noteWrite updates a lease after a write that was sent at start.
 func noteWrite(lease *locker.Lease, version Version, start time.Time) {
 	last, _ := lease.State.(lastWrite)
-	last.version, last.expires = version, start.Add(lease.TTL)
-	lease.Start, lease.State = start, last
+	last.version = version
+	last.expires = start.Add(lease.TTL)
+	lease.Start = start
+	lease.State = last
 }
 
 // overwrite calls write with the version of the lease's record, or returns ErrLost if the lease no
@@ -157,8 +172,7 @@ func (b *Backend) overwrite(ctx context.Context, lease locker.Lease, write func(
 	return b.repeats.do(backend.ForHolder(ctx), func(ctx context.Context) error {
 		if versionIsKnown {
 			versionIsKnown = false
-			// Give up on a dead connection while there is still time to try another.
-			timeout := min(max(lease.TTL/3, slowReply), attemptTimeout)
+			timeout := writeTimeout(lease.TTL)
 			err := within(ctx, timeout, func(ctx context.Context) error { return write(ctx, last.version) })
 			if !errors.Is(err, ErrConflict) {
 				return err
@@ -168,13 +182,23 @@ func (b *Backend) overwrite(ctx context.Context, lease locker.Lease, write func(
 	})
 }
 
+// writeTimeout limits a holder's write. A third of the TTL gives up on a dead connection while there is
+// still time to try another, but a store that is merely slow gets at least pace.Silence.
+func writeTimeout(ttl time.Duration) time.Duration {
+	timeout := max(ttl/3, pace.Silence)
+	return min(timeout, attemptTimeout)
+}
+
+// readAndOverwrite is overwrite for a lease whose version is not known.
 func (b *Backend) readAndOverwrite(ctx context.Context, lease locker.Lease, last lastWrite, write func(context.Context, Version) error) error {
 	return b.contend(ctx, lease.Key, func(ctx context.Context, e Entry) error {
+		sameVersion := e.Version != "" && e.Version == last.version
+		sameLease := e.ID == lease.ID && e.Token == lease.Token
 		switch {
-		case e.Version != "" && e.Version == last.version && (e.ID != lease.ID || e.Token != lease.Token):
+		case sameVersion && !sameLease:
 			// The lease must end, whatever the cause.
 			return fmt.Errorf("%w: %w", locker.ErrLost, violation("a version was used twice, or a record was not saved unchanged"))
-		case e.ID != lease.ID || e.Token != lease.Token: // taken over, broken or deleted
+		case !sameLease: // taken over, broken or deleted
 		case e.held():
 			return write(ctx, e.Version)
 		case e.TTL == 0:

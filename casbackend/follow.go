@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/locker/locker"
+	"github.com/locker/locker/internal/pace"
 )
 
 // A waiter for a permit inspects every slot several times a second. On a Streamer, the Backend answers
@@ -40,7 +41,8 @@ func (b *Backend) followed(key string) (locker.Holding, bool) {
 		return locker.Holding{}, false
 	}
 	f.idle.Reset(b.maxSilence())
-	return f.holding, !f.ended && time.Now().Before(f.trusted)
+	upToDate := !f.ended && time.Now().Before(f.trusted)
+	return f.holding, upToDate
 }
 
 // follow opens a stream for a key that a poll has read as e, unless one is open and has missed nothing.
@@ -57,7 +59,7 @@ func (b *Backend) follow(key string, e Entry) {
 		return
 	case f == nil:
 		f = b.startFollower(streamer, key, e.Version)
-	case f.version != e.Version && !f.ended:
+	case f.version != e.Version && !f.ended: // the stream may have missed a write
 		f.stop()
 		f = b.startFollower(streamer, key, e.Version)
 	}
@@ -79,7 +81,7 @@ func (b *Backend) startFollower(streamer Streamer, key string, seen Version) *fo
 		// Whatever has ended the stream, the polls read the key meanwhile.
 		_ = streamer.Stream(ctx, key, seen, func(version Version, rec Record) { b.noteChange(key, f, version, rec) })
 		b.followers.markEnded(f)
-		sleep(ctx, b.maxSilence())
+		pace.Sleep(ctx, b.maxSilence())
 	})
 	return f
 }

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/locker/locker"
+	"github.com/locker/locker/internal/pace"
 )
 
 // Forget deletes the record of a key that will not be used again, instead of leaving it to the
@@ -38,7 +39,7 @@ func (b *Backend) pruneWhenSafe(ctx context.Context, pruner Pruner, key string) 
 		if err != nil || early <= 0 {
 			return err
 		}
-		sleep(ctx, early)
+		pace.Sleep(ctx, early)
 	}
 }
 
@@ -52,7 +53,9 @@ func (b *Backend) pruneIfFree(ctx context.Context, pruner Pruner, key string) (e
 		case e.held():
 			return locker.ErrHeld
 		}
-		early = time.UnixMicro(int64(e.Token) + 1).Add(b.allowance).Sub(e.Now)
+		tokenPassed := time.UnixMicro(int64(e.Token) + 1)
+		safeAt := tokenPassed.Add(b.allowance)
+		early = safeAt.Sub(e.Now)
 		if early > 0 {
 			return nil
 		}

@@ -45,13 +45,16 @@ func (a *acquisition) grantInOneStep(ctx context.Context, lease *locker.Lease) e
 		case errors.Is(err, errors.ErrUnsupported):
 			return errReadFirst
 		case err != nil:
-			a.wrote = a.wrote || !errors.Is(err, locker.ErrRefused)
+			if !errors.Is(err, locker.ErrRefused) {
+				a.wrote = true
+			}
 			return err
-		case version == "":
+		case version == "": // the store has only read the key
 			return a.decide(ctx, lease, seen)
 		}
 		a.wakeCollector()
-		a.seen, a.wrote = seen, true
+		a.seen = seen
+		a.wrote = true
 		lease.Token = seen.nextToken()
 		noteWrite(lease, version, start)
 		return nil

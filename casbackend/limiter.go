@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/locker/locker/internal/backend"
+	"github.com/locker/locker/internal/pace"
 )
 
 // Limiter bounds the requests of a Store whose client has no such bound, as is usual with HTTP.
@@ -22,7 +23,14 @@ type Limiter struct {
 	stalls          stalls
 }
 
-const updateSlots, otherSlots = 16, 8
+const (
+	updateSlots = 16
+	otherSlots  = 8
+)
+
+// suspectAfter is how long a request must have run before its caller's timeout casts doubt on the idle
+// connections. It is less than pace.Silence, because a renewal's whole timeout can be that short.
+const suspectAfter = pace.Silence * 3 / 4
 
 // renewalKey marks the context of a renewal.
 type renewalKey struct{}
@@ -71,9 +79,13 @@ func NewLimiter(grace time.Duration, closeIdle func()) *Limiter {
 	}
 	gate := backend.NewGate()
 	return &Limiter{
-		updates: make(slots, updateSlots), admitted: make(slots, updateSlots), others: make(slots, otherSlots),
-		grace: grace, closeIdle: closeIdle, gate: gate,
-		stalls: stalls{gate: gate, flights: make(map[*flight]struct{})},
+		updates:   make(slots, updateSlots),
+		admitted:  make(slots, updateSlots),
+		others:    make(slots, otherSlots),
+		grace:     grace,
+		closeIdle: closeIdle,
+		gate:      gate,
+		stalls:    stalls{gate: gate, flights: make(map[*flight]struct{})},
 	}
 }
 
@@ -104,8 +116,9 @@ func Send[T any](ctx context.Context, l *Limiter, update bool, request func(cont
 		return none, backend.Refused(err)
 	}
 	detached, cancel := context.WithTimeout(detached, attemptTimeout)
-	f, done := l.stalls.begin(), make(chan struct{})
+	f := l.stalls.begin()
 	f.replaceIfOvertaken(ctx, cancel)
+	done := make(chan struct{})
 	var result T
 	go func() {
 		defer leave()
@@ -129,8 +142,8 @@ func Send[T any](ctx context.Context, l *Limiter, update bool, request func(cont
 	case <-ctx.Done():
 		time.AfterFunc(l.grace, cancel)
 		context.AfterFunc(f.overtaken, cancel)
-		// The timeout of a renewal can be as short as slowReply.
-		if errors.Is(ctx.Err(), context.DeadlineExceeded) && time.Since(f.sent) > slowReply*3/4 {
+		timedOut := errors.Is(ctx.Err(), context.DeadlineExceeded)
+		if timedOut && time.Since(f.sent) > suspectAfter {
 			l.closeIdle()
 		}
 		return none, ctx.Err()

@@ -8,6 +8,8 @@ import (
 	"strconv"
 	"sync"
 	"time"
+
+	"github.com/locker/locker/internal/pace"
 )
 
 // A notice tells a process that keeps retaking a key that another one is waiting; see turn.go. It is a
@@ -25,7 +27,7 @@ func noticeKey(key string) string {
 
 // notice is what a notice's record says. The zero value stands for no record.
 type notice struct {
-	behind uint64
+	behind uint64 // the token of the grant that the waiter saw last
 	age    time.Duration
 }
 
@@ -48,15 +50,19 @@ func (b *Backend) noticeLifetime() time.Duration {
 // hasWaiter reports whether another process has waited for a grant of the key during turn t. If the
 // store is slow or fails, the answer is no.
 func (b *Backend) hasWaiter(ctx context.Context, key string, t turn) bool {
-	limit := slowReply
+	limit := pace.Silence
 	if deadline, ok := ctx.Deadline(); ok {
 		limit = min(limit, time.Until(deadline)/3) // the caller has more to do
 	}
 	ctx, cancel := context.WithTimeout(ctx, limit)
 	defer cancel()
 	e, err := b.get(ctx, noticeKey(key))
+	if err != nil {
+		return false
+	}
 	n := parseNotice(e)
-	return err == nil && n.behind >= t.firstToken && n.age < b.noticeLifetime()
+	duringTurn := n.behind >= t.firstToken
+	return duringTurn && n.age < b.noticeLifetime()
 }
 
 // postNotice says that this process waits behind the grant with the token, unless another waiter has
@@ -69,10 +75,12 @@ func (b *Backend) postNotice(ctx context.Context, key string, behind uint64) {
 		if justPosted || stillTrue {
 			return nil
 		}
-		_, err := b.put(ctx, noticeKey(key), e.Version, Record{Holder: strconv.FormatUint(behind, 10), Token: e.nextToken()})
+		rec := Record{Holder: strconv.FormatUint(behind, 10), Token: e.nextToken()}
+		_, err := b.put(ctx, noticeKey(key), e.Version, rec)
 		return err
 	})
-	if err != nil && !errors.Is(err, ErrConflict) && ctx.Err() == nil {
+	failed := err != nil && !errors.Is(err, ErrConflict) // after a conflict, another waiter has posted
+	if failed && ctx.Err() == nil {
 		b.opts.Logger.DebugContext(ctx, "cannot tell the lock's holder that this process is waiting",
 			"backend", b.opts.Name, "key", key, "error", err)
 	}
@@ -89,7 +97,7 @@ type demand struct {
 }
 
 type demandState struct {
-	since      time.Time
+	since      time.Time // when it was first refused
 	firstToken uint64    // of the first grant that it saw, or 0
 	posted     time.Time // when it last posted a notice
 	postedFor  uint64    // the token in that notice
@@ -110,19 +118,23 @@ func (a *acquisition) noteRefusal(token uint64) (next time.Time) {
 		a.demand = a.demandFor(a.req.Key)
 	}
 	a.demands.put(a.req.Key, a.demand)
-	d, now := a.demand, time.Now()
+	now := time.Now()
+	d := a.demand
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	if d.firstToken == 0 {
-		d.since, d.firstToken = now, token
+		d.since = now
+		d.firstToken = token
 	}
-	if token == d.firstToken {
+	overtaken := token != d.firstToken
+	if !overtaken {
 		return time.Time{}
 	}
 	if due := a.noticeDue(d.demandState, token); now.Before(due) {
 		return due
 	}
-	d.posted, d.postedFor = now, token
+	d.posted = now
+	d.postedFor = token
 	a.gate.Go(func(ctx context.Context) { a.postNotice(ctx, a.req.Key, token) })
 	return a.noticeDue(d.demandState, token)
 }

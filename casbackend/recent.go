@@ -18,7 +18,8 @@ func (r *recent[T]) get(key string) (value T, ok bool) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	r.expire()
-	if value, ok = r.current[key]; !ok {
+	value, ok = r.current[key]
+	if !ok {
 		value, ok = r.previous[key]
 	}
 	return value, ok
@@ -37,8 +38,12 @@ func (r *recent[T]) put(key string, value T) {
 func (r *recent[T]) expire() {
 	switch age := time.Since(r.started); {
 	case age >= 2*r.lifetime:
-		r.previous, r.current, r.started = nil, nil, time.Now()
+		r.previous = nil
+		r.current = nil
+		r.started = time.Now()
 	case age >= r.lifetime:
-		r.previous, r.current, r.started = r.current, nil, r.started.Add(r.lifetime)
+		r.previous = r.current
+		r.current = nil
+		r.started = r.started.Add(r.lifetime)
 	}
 }

@@ -43,11 +43,15 @@ func (b *Backend) DeleteRecord(ctx context.Context, key string) error {
 	})
 }
 
+// recordTimeout limits a call for a record. It leaves time for a second attempt.
+const recordTimeout = 2 * attemptTimeout
+
+// callRecords validates rec and calls f. A method that takes no token passes 1, which is always valid.
 func (b *Backend) callRecords(ctx context.Context, op string, rec locker.Record, f func(context.Context) error) error {
 	return b.call(ctx, op, rec.Key, func(ctx context.Context) error {
 		if err := rec.Validate(); err != nil {
 			return err
 		}
-		return within(ctx, 2*attemptTimeout, f)
+		return within(ctx, recordTimeout, f)
 	})
 }

@@ -16,7 +16,8 @@ func (b *Backend) Release(ctx context.Context, lease locker.Lease) error {
 		if err := b.bar(ctx, lease.ID); err != nil {
 			return err
 		}
-		if lease.Token == 0 && lease.State == nil {
+		isWithdrawal := lease.Token == 0 && lease.State == nil // the caller never saw a grant
+		if isWithdrawal {
 			return b.withdraw(ctx, lease.Key, lease.ID)
 		}
 		if err := backend.CheckKey(lease.Key); err != nil {
@@ -26,11 +27,13 @@ func (b *Backend) Release(ctx context.Context, lease locker.Lease) error {
 	})
 }
 
+// release frees the lease's key. It returns ErrLost if the lease had ended other than by a release.
 func (b *Backend) release(ctx context.Context, lease locker.Lease) error {
 	err := b.overwrite(ctx, lease, func(ctx context.Context, old Version) error {
 		err := b.free(ctx, lease.Key, old, Record{ID: lease.ID, Token: lease.Token})
 		// If only the reply was lost, a repeated Release may find the next holder's record.
-		if err == nil || !errors.Is(err, ErrConflict) && time.Since(lease.Start) < lease.TTL {
+		mayHaveFreed := !errors.Is(err, ErrConflict) && time.Since(lease.Start) < lease.TTL
+		if err == nil || mayHaveFreed {
 			b.released.Add(lease.ID)
 		}
 		return err
@@ -49,7 +52,9 @@ func (b *Backend) release(ctx context.Context, lease locker.Lease) error {
 // write of it that is still in flight expects a version that was read before this call. It is
 // enough that the key moves on to another version.
 func (b *Backend) withdraw(ctx context.Context, key, id string) error {
-	if valid := (locker.Request{Key: key, ID: id, TTL: locker.MinTTL}).Validate() == nil; !valid {
+	req := locker.Request{Key: key, ID: id, TTL: locker.MinTTL}
+	valid := req.Validate() == nil
+	if !valid {
 		return nil // Acquire sent nothing
 	}
 	var first *Entry
@@ -60,7 +65,9 @@ func (b *Backend) withdraw(ctx context.Context, key, id string) error {
 		if e.Version == "" && b.prunes {
 			return nil // a create grants nothing
 		}
-		if !e.heldBy(id) && (e.held() || e.Version != first.Version) {
+		granted := e.heldBy(id)
+		mayStillBeGranted := !e.held() && e.Version == first.Version
+		if !granted && !mayStillBeGranted {
 			return nil
 		}
 		return b.free(ctx, key, e.Version, Record{Token: e.nextToken()})

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/locker/locker"
+	"github.com/locker/locker/internal/pace"
 )
 
 // ErrTransient is matched by a Store's error if the next request may well succeed, as after a reset
@@ -37,22 +38,28 @@ type persistent struct{ error }
 
 func (p persistent) Unwrap() error { return p.error }
 
+// do calls try, and calls it again after each of repeatPauses while the error is transient.
 func (r *repeater) do(ctx context.Context, try func(context.Context) error) error {
 	for repeats := 0; ; repeats++ {
 		replaceable := repeats == 0 && r.hasBudget()
 		err := try(context.WithValue(ctx, replaceableKey{}, replaceable))
 		if !errors.Is(err, ErrTransient) {
-			if ctx.Err() == nil && !errors.Is(err, locker.ErrUnavailable) {
+			reachedStore := ctx.Err() == nil && !errors.Is(err, locker.ErrUnavailable)
+			if reachedStore {
 				r.refill()
 			}
 			return err
 		}
 		_, repeatedBelow := errors.AsType[persistent](err)
-		if repeatedBelow || repeats == len(repeatPauses) || !r.draw() {
+		wasLastTry := repeats == len(repeatPauses)
+		if repeatedBelow || wasLastTry {
 			return persistent{err}
 		}
-		sleep(ctx, jitter(repeatPauses[repeats]))
-		if ctx.Err() != nil {
+		withinBudget := r.draw()
+		if !withinBudget {
+			return persistent{err}
+		}
+		if !pace.Sleep(ctx, jitter(repeatPauses[repeats])) {
 			return persistent{err}
 		}
 	}
@@ -64,6 +71,7 @@ func (r *repeater) hasBudget() bool {
 	return r.spent < repeatBudget
 }
 
+// draw spends one repeat of the budget, and reports whether there was one.
 func (r *repeater) draw() bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()

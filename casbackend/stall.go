@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/locker/locker/internal/backend"
+	"github.com/locker/locker/internal/pace"
 )
 
 // Time cannot tell a dead connection from a busy server. Replacing the first saves the locks, and
@@ -17,12 +18,15 @@ import (
 const (
 	// A request has stalled after twice the slowest recent reply, within these limits. The upper one
 	// leaves time for a renewal at the default TTL.
-	minPatience, maxPatience = time.Second, 4 * time.Second
+	minPatience = pace.Silence
+	maxPatience = 4 * time.Second
 	// latencyMemory is how long a slow reply counts as recent. It spans several renewals.
 	latencyMemory = 30 * time.Second
 	// quickProbes is how many probes are sent before they slow down. A new connection can reach the
 	// same faulty server again.
 	quickProbes = 4
+	// slowProbeTimeout is the timeout of the later probes, and so the time between those that fail.
+	slowProbeTimeout = attemptTimeout / 2
 	// minLead is how far a probe must be ahead. When a stall of the server ends, replies come in any order.
 	minLead = 250 * time.Millisecond
 )
@@ -82,7 +86,8 @@ func (s *stalls) end(f *flight, canceled bool) {
 	took := time.Since(f.sent)
 	isSlowest := took > s.slowest || time.Since(s.slowestAt) > latencyMemory
 	if isSlowest && !canceled {
-		s.slowest, s.slowestAt = took, time.Now()
+		s.slowest = took
+		s.slowestAt = time.Now()
 	}
 }
 
@@ -91,7 +96,8 @@ func (s *stalls) patience() time.Duration {
 	if time.Since(s.slowestAt) > latencyMemory {
 		return minPatience
 	}
-	return min(max(2*s.slowest, minPatience), maxPatience)
+	patience := max(2*s.slowest, minPatience)
+	return min(patience, maxPatience)
 }
 
 func (s *stalls) startProbes() {
@@ -110,14 +116,15 @@ func (s *stalls) runProbes(ctx context.Context) {
 			return
 		}
 		if probes > quickProbes {
-			timeout = attemptTimeout / 2
+			timeout = slowProbeTimeout
 		}
 		start := time.Now()
 		if err := within(ctx, timeout, s.probe); err != nil {
-			sleep(ctx, timeout-time.Since(start))
+			pace.Sleep(ctx, timeout-time.Since(start))
 			continue
 		}
-		sleep(ctx, max(time.Since(start), minLead))
+		lead := max(time.Since(start), minLead)
+		pace.Sleep(ctx, lead)
 		s.overtakeSentBefore(start)
 	}
 }
@@ -154,9 +161,10 @@ func (s *stalls) overtakeSentBefore(probe time.Time) {
 func (f *flight) replaceIfOvertaken(ctx context.Context, cancel context.CancelFunc) {
 	repeatable, _ := ctx.Value(replaceableKey{}).(bool)
 	deadline, hasDeadline := ctx.Deadline()
+	isRenewal := ctx.Value(renewalKey{}) != nil
 	switch {
 	case !repeatable:
-	case ctx.Value(renewalKey{}) == nil:
+	case !isRenewal:
 		context.AfterFunc(f.overtaken, cancel)
 	case hasDeadline:
 		context.AfterFunc(f.overtaken, func() { time.AfterFunc(time.Until(deadline)-minLead, cancel) })

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/locker/locker/internal/faketime"
+	"github.com/locker/locker/internal/pace"
 )
 
 // probedLimiter returns a Limiter whose probes take as long as latency says, and their count.
@@ -14,7 +15,7 @@ func probedLimiter(t *testing.T, latency func(probe int32) time.Duration) (*Limi
 	l, probes := NewLimiter(attemptTimeout, nil), new(atomic.Int32)
 	t.Cleanup(l.Close)
 	l.SetProbe(func(ctx context.Context) error {
-		sleep(ctx, latency(probes.Add(1)))
+		pace.Sleep(ctx, latency(probes.Add(1)))
 		return ctx.Err()
 	})
 	return l, probes
@@ -26,7 +27,7 @@ func sendSlowly(ctx context.Context, l *Limiter, latencies ...time.Duration) (tr
 		latency := latencies[min(tries, len(latencies)-1)]
 		tries++
 		_, err := Send(ctx, l, true, func(ctx context.Context) (struct{}, error) {
-			sleep(ctx, latency)
+			pace.Sleep(ctx, latency)
 			return struct{}{}, ctx.Err()
 		})
 		return err

@@ -26,7 +26,8 @@ func (b *Backend) Transfer(ctx context.Context, from locker.Lease, to locker.Req
 			return err
 		}
 		return b.update(backend.ForHolder(ctx), from.Key, func(ctx context.Context, e Entry) error {
-			holds := e.Token == from.Token && (e.heldBy(from.ID) || e.heldBy(to.ID))
+			heldByEither := e.heldBy(from.ID) || e.heldBy(to.ID) // a repeated call finds the new holder
+			holds := heldByEither && e.Token == from.Token
 			if !holds || b.finished.Has(to.ID) { // checked after the read: see withdraw
 				return locker.ErrLost
 			}

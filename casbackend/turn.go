@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/locker/locker"
+	"github.com/locker/locker/internal/pace"
 )
 
 // A Backend that takes a key back as soon as it has released it would starve processes that poll.
@@ -49,29 +50,49 @@ func (b *Backend) recentRelease(key string) *lastRelease {
 	return last
 }
 
+// pollsToYield is the time that Acquire needs to end a turn, in poll intervals. It covers the read of
+// the notice, the pause, and a wait for the other process.
+const pollsToYield = 3
+
 // giveWay lets another process have the key, if it is that process's turn. It never makes the call
 // fail: it returns in time for a last look.
 func (a *acquisition) giveWay(ctx context.Context) {
 	last := a.recentRelease(a.req.Key)
 	a.follows = last
-	switch {
-	case last == nil:
-	case last.yielding != nil:
-		ctx, cancel := context.WithTimeout(ctx, a.timeToSpare(ctx))
-		defer cancel()
-		select {
-		case <-last.yielding:
-			a.follows = nil
-		case <-ctx.Done():
-		}
-	case last.began.Equal(a.endedTurn), time.Since(last.began) < a.turnLength():
-	case !a.req.NoWait && a.timeToSpare(ctx) > 3*a.opts.PollInterval:
-		a.endedTurn = last.began
-		if a.hasWaiter(ctx, a.req.Key, last.turn) {
-			sleep(ctx, a.opts.PollInterval)
-		}
+	if last == nil {
+		return
+	}
+	if last.yielding != nil {
+		a.awaitYield(ctx, last)
+		return
+	}
+	alreadyEnded := last.began.Equal(a.endedTurn)
+	if alreadyEnded || !a.isOver(last.turn) {
+		return
+	}
+	canPause := !a.req.NoWait && a.timeToSpare(ctx) > pollsToYield*a.opts.PollInterval
+	if !canPause {
+		return // turnOf marks the turn as overdue, so that Release ends it
+	}
+	a.endedTurn = last.began
+	if a.hasWaiter(ctx, a.req.Key, last.turn) {
+		pace.Sleep(ctx, a.opts.PollInterval)
 	}
 }
+
+// awaitYield waits while a Release leaves the key to another process, or until the last look is due.
+func (a *acquisition) awaitYield(ctx context.Context, last *lastRelease) {
+	ctx, cancel := context.WithTimeout(ctx, a.timeToSpare(ctx))
+	defer cancel()
+	select {
+	case <-last.yielding:
+		a.follows = nil
+	case <-ctx.Done():
+	}
+}
+
+// isOver reports whether t has lasted for a whole turn.
+func (b *Backend) isOver(t turn) bool { return time.Since(t.began) >= b.turnLength() }
 
 // turnOf returns the turn of a grant that has replaced the one with the previous token.
 func (a *acquisition) turnOf(lease locker.Lease, previous uint64) turn {
@@ -80,11 +101,12 @@ func (a *acquisition) turnOf(lease locker.Lease, previous uint64) turn {
 		last = a.recentRelease(lease.Key)
 	}
 	fresh := turn{began: lease.Start, firstToken: lease.Token}
-	if last == nil || last.token != previous || last.began.Equal(a.endedTurn) {
+	retaken := last != nil && last.token == previous // nobody has held the key since that release
+	if !retaken || last.began.Equal(a.endedTurn) {
 		return fresh
 	}
 	t := last.turn
-	t.overdue = time.Since(t.began) >= a.turnLength()
+	t.overdue = a.isOver(t)
 	if last.yielding != nil {
 		t.cutShort++
 	}
@@ -99,20 +121,20 @@ func (a *acquisition) turnOf(lease locker.Lease, previous uint64) turn {
 func (b *Backend) releaseInTurn(ctx context.Context, lease locker.Lease) error {
 	state, _ := lease.State.(lastWrite)
 	last := &lastRelease{turn: state.turn, token: lease.Token, grantTook: state.grantTook}
-	switch {
-	case !last.overdue:
-	case b.hasWaiter(ctx, lease.Key, last.turn):
-		last.yielding = make(chan struct{})
-		defer close(last.yielding)
-	default:
-		last.turn = turn{began: time.Now(), firstToken: lease.Token}
+	if last.overdue {
+		if b.hasWaiter(ctx, lease.Key, last.turn) {
+			last.yielding = make(chan struct{})
+			defer close(last.yielding)
+		} else {
+			last.turn = turn{began: time.Now(), firstToken: lease.Token}
+		}
 	}
 	// A Client starts its next Acquire while the Release is still running.
 	b.releases.put(lease.Key, last)
 	err := b.release(ctx, lease)
 	last.ended.Store(new(time.Now()))
 	if err == nil && last.yielding != nil {
-		sleep(ctx, b.opts.PollInterval)
+		pace.Sleep(ctx, b.opts.PollInterval)
 	}
 	return err
 }

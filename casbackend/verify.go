@@ -22,22 +22,39 @@ var errStaleReads = backend.Unavailable(errors.New(
 	"the store keeps rejecting the version that it returns: another transaction has locked the record, " +
 		"or reads come from a cache or a replica"))
 
+// maxToken is the limit of [Record.Token]. Up to it, a float64 holds every integer.
+const maxToken = 1 << 53
+
+// get calls the store's Get, checks the result, and allows for a CoarseClock.
 func (b *Backend) get(ctx context.Context, key string) (Entry, error) {
 	e, err := b.store.Get(ctx, key)
-	switch {
-	case err != nil:
+	if err != nil {
 		return e, err
-	case e.Now.IsZero(), e.Version != "" && e.Written.IsZero():
-		return e, violation("Get did not set Entry.Now or Entry.Written")
-	case e.Version == "" && (e.ID != "" || e.TTL != 0):
-		return e, violation("Get returned a record without a version")
-	case e.TTL < 0 || e.Token > 1<<53:
-		return e, violation("Get returned a negative TTL or a token above 2^53")
 	}
-	if b.resolution == 0 && b.clock.becameSuspect(e.Now) {
-		b.opts.Logger.WarnContext(ctx, "the store's clock seems to count whole seconds, so locks can expire early", "backend", b.opts.Name)
+	if err := verifyEntry(e); err != nil {
+		return e, err
+	}
+	if b.resolution == 0 { // the store claims an exact clock
+		suspect := b.clock.becameSuspect(e.Now)
+		if suspect {
+			b.opts.Logger.WarnContext(ctx, "the store's clock seems to count whole seconds, so locks can expire early", "backend", b.opts.Name)
+		}
 	}
 	return b.withAllowance(e), nil
+}
+
+func verifyEntry(e Entry) error {
+	hasVersion := e.Version != ""
+	hasLease := e.ID != "" || e.TTL != 0
+	switch {
+	case e.Now.IsZero(), hasVersion && e.Written.IsZero():
+		return violation("Get did not set Entry.Now or Entry.Written")
+	case hasLease && !hasVersion:
+		return violation("Get returned a record without a version")
+	case e.TTL < 0, e.Token > maxToken:
+		return violation("Get returned a negative TTL or a token above 2^53")
+	}
+	return nil
 }
 
 // withAllowance moves Written to the latest time at which the write can have happened, so that a
@@ -47,24 +64,35 @@ func (b *Backend) withAllowance(e Entry) Entry {
 	return e
 }
 
+// put calls the store's Put and checks the result.
 func (b *Backend) put(ctx context.Context, key string, old Version, rec Record) (Version, error) {
 	b.wakeCollector()
 	version, err := b.store.Put(ctx, key, old, rec)
-	if err == nil && (version == "" || version == old) {
+	isNew := version != "" && version != old
+	if err == nil && !isNew {
 		err = violation("Put returned an empty or unchanged version")
 	}
 	return version, err
 }
 
 func verifyPage(page, previous []Entry, cursor, next string) error {
+	sameCursor := next != "" && next == cursor
 	switch {
 	case len(page) == 0:
 	case page[0].Key == "" && page[0].held():
 		return violation("List did not set Entry.Key")
-	case next != "" && next == cursor && len(previous) > 0 && page[0].Key == previous[0].Key:
+	case sameCursor && startAlike(page, previous):
 		return violation("List returned the same page and cursor again")
 	}
 	return nil
+}
+
+// startAlike reports whether two batches begin with the same key.
+func startAlike(a, b []Entry) bool {
+	if len(a) == 0 || len(b) == 0 {
+		return false
+	}
+	return a[0].Key == b[0].Key
 }
 
 func verifyExpired(entries []Entry) error {
@@ -85,15 +113,21 @@ type clockCheck struct {
 	done  bool // there is a verdict
 }
 
+// suspectReadings is how many distinct whole seconds are too many to be chance.
+const suspectReadings = 4
+
 // becameSuspect records a reading. It returns true at most once.
 func (c *clockCheck) becameSuspect(now time.Time) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if c.done = c.done || now.Nanosecond() != 0; c.done || now.Equal(c.last) {
+	if now.Nanosecond() != 0 {
+		c.done = true
+	}
+	if c.done || now.Equal(c.last) {
 		return false
 	}
 	c.last = now
 	c.whole++
-	c.done = c.whole == 4
+	c.done = c.whole == suspectReadings
 	return c.done
 }

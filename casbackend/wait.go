@@ -1,20 +1,20 @@
 package casbackend
 
 import (
-	"context"
-	"math/rand/v2"
 	"slices"
 	"sync"
 	"time"
+
+	"github.com/locker/locker/internal/pace"
 )
 
 // jitter shortens d by up to a quarter, so that clients do not poll in step.
-func jitter(d time.Duration) time.Duration { return d - rand.N(d/4+1) }
+func jitter(d time.Duration) time.Duration { return pace.Between(d-d/4, d) }
 
-func sleep(ctx context.Context, d time.Duration) {
-	ctx, cancel := context.WithTimeout(ctx, d)
-	defer cancel()
-	<-ctx.Done()
+// backoffFromZero returns the delay before a retry: none before the first, which is number 0, and
+// then 1, 3, 7 and so on steps, up to limit.
+func backoffFromZero(retry int, step, limit time.Duration) time.Duration {
+	return pace.Backoff{Min: step, Max: limit + step}.Delay(retry) - step
 }
 
 // waiters lets a key pass between the goroutines of one Backend without waiting for a poll.

@@ -5,9 +5,12 @@ import (
 	"time"
 )
 
-// maxSilence is how long a waiter trusts a stream that delivers nothing. By default it exceeds the
-// time between a Client's renewals.
-func (b *Backend) maxSilence() time.Duration { return 20 * b.opts.PollInterval }
+// maxSilentPolls is maxSilence in poll intervals. By default it exceeds the time between a Client's
+// renewals, so the stream of a held lock is never silent for that long.
+const maxSilentPolls = 20
+
+// maxSilence is how long a waiter trusts a stream that delivers nothing.
+func (b *Backend) maxSilence() time.Duration { return maxSilentPolls * b.opts.PollInterval }
 
 // wait decides when one Acquire reads its key again.
 type wait struct {
@@ -15,12 +18,12 @@ type wait struct {
 	key      string
 	released chan struct{} // by this Backend
 
-	watch    *watch        // nil unless one is open
-	version  Version       // the latest that the watch is known to have seen
-	fired    bool          // the last pause ended because Watch reported a change
-	timedOut bool          // the last pause ended without news
-	backoff  time.Duration // doubles with each watch that ends without having reported a change
-	reopen   time.Time     // no watch is opened earlier
+	watch    *watch    // nil unless one is open
+	version  Version   // the latest that the watch is known to have seen
+	fired    bool      // the last pause ended because Watch reported a change
+	timedOut bool      // the last pause ended without news
+	endings  int       // how many watches have ended since one last reported a real change
+	reopen   time.Time // no watch is opened earlier
 }
 
 // watch is a running call of Stream or Watch.
@@ -52,26 +55,31 @@ func (w *wait) pause(ctx context.Context, poll time.Duration, e Entry, limit tim
 	var writes <-chan Entry
 	var ended <-chan error
 	if w.watch != nil {
-		writes, ended = w.watch.writes, w.watch.ended
+		writes = w.watch.writes
+		ended = w.watch.ended
 		if w.watch.streams && e.held() {
 			// Now is rounded down, so the lease can end up to one tick sooner than it seems.
-			timer.Reset(w.quiet(e.Written.Add(e.TTL).Sub(e.Now)-w.resolution, poll))
+			earliestExpiry := e.Written.Add(e.TTL - w.resolution)
+			timer.Reset(w.quiet(earliestExpiry.Sub(e.Now), poll))
 		}
 	}
 	for {
 		select {
 		case write := <-writes:
-			w.version, w.backoff = write.Version, 0
-			if write.TTL == 0 || write.ID != e.ID {
+			w.version = write.Version
+			w.endings = 0
+			isRenewal := write.TTL != 0 && write.ID == e.ID
+			if !isRenewal {
 				return
 			}
 			timer.Reset(w.quiet(write.TTL, poll))
 		case err := <-ended:
 			changed := err == nil && !w.watch.streams
 			w.watch.cancel()
-			w.watch, writes, ended = nil, nil, nil
-			w.reopen = time.Now().Add(w.backoff)
-			w.backoff = min(2*w.backoff+w.opts.PollInterval, w.maxSilence())
+			w.watch = nil
+			writes, ended = nil, nil
+			w.delayReopen()
+			w.endings++
 			if changed {
 				w.fired = true
 				return
@@ -89,22 +97,44 @@ func (w *wait) pause(ctx context.Context, poll time.Duration, e Entry, limit tim
 }
 
 // quiet returns how long a waiter with a stream need not read a lease that lasts for d.
-func (w *wait) quiet(d, poll time.Duration) time.Duration { return min(max(d, poll), w.maxSilence()) }
+func (w *wait) quiet(d, poll time.Duration) time.Duration {
+	d = max(d, poll) // a stream never causes more reads than polling
+	return min(d, w.maxSilence())
+}
+
+// delayReopen puts off the next watch, for longer the more watches have ended in vain.
+func (w *wait) delayReopen() {
+	delay := backoffFromZero(w.endings, w.opts.PollInterval, w.maxSilence())
+	w.reopen = time.Now().Add(delay)
+}
 
 // keepWatching opens a watch for changes after the version, unless one is open and has missed nothing.
 func (w *wait) keepWatching(ctx context.Context, version Version) {
+	changed := version != w.version
 	switch {
-	case w.fired && version == w.version:
-		w.reopen = time.Now().Add(w.backoff) // a Watcher that does not wait must not cause a busy loop
+	case w.fired && !changed:
+		w.delayReopen() // a Watcher that does not wait must not cause a busy loop
 	case w.fired:
-		w.backoff, w.reopen = 0, time.Time{}
-	case w.watch != nil && version != w.version && (w.timedOut || !w.watch.streams):
-		w.closeWatch()
+		w.endings = 0
+		w.reopen = time.Time{}
+	case w.watch != nil && changed:
+		// A stream gets one pause to deliver the write that the waiter has already read.
+		mayCatchUp := w.watch.streams && !w.timedOut
+		if !mayCatchUp {
+			w.closeWatch()
+		}
 	}
-	w.fired, w.timedOut = false, false
-	if w.watch != nil || version == "" || time.Now().Before(w.reopen) {
-		return
+	w.fired = false
+	w.timedOut = false
+
+	needsWatch := w.watch == nil && version != ""
+	if needsWatch && !time.Now().Before(w.reopen) {
+		w.openWatch(ctx, version)
 	}
+}
+
+// openWatch starts a call of Stream or Watch, if the store has either.
+func (w *wait) openWatch(ctx context.Context, version Version) {
 	var call func(context.Context) error
 	opened := &watch{writes: make(chan Entry, 1), ended: make(chan error, 1)}
 	switch store := w.store.(type) {
@@ -118,7 +148,8 @@ func (w *wait) keepWatching(ctx context.Context, version Version) {
 	}
 	ctx, opened.cancel = context.WithCancel(ctx)
 	go func() { opened.ended <- call(ctx) }()
-	w.watch, w.version = opened, version
+	w.watch = opened
+	w.version = version
 }
 
 func (w *wait) closeWatch() {

@@ -33,6 +33,7 @@ type opener struct {
 	builtin bool // it belongs to one of this module's backends
 }
 
+// openers holds the registered backends.
 var openers = struct {
 	sync.RWMutex
 	byScheme map[string]opener
@@ -63,10 +64,16 @@ func Register(scheme string, open func(context.Context, Config) (Locker, error))
 	added := opener{open: open, builtin: builtinFunc.MatchString(name)}
 	openers.Lock()
 	defer openers.Unlock()
-	switch existing, taken := openers.byScheme[scheme]; {
-	case taken && (existing.builtin == added.builtin || lockurl.Reserved(scheme)):
+	existing, taken := openers.byScheme[scheme]
+	if !taken {
+		openers.byScheme[scheme] = added
+		return
+	}
+	sameOrigin := existing.builtin == added.builtin // both are the module's, or both the program's
+	if sameOrigin || lockurl.Reserved(scheme) {
 		panic(fmt.Sprintf("locker: Register(%q): the scheme is already registered", scheme))
-	case !taken || existing.builtin:
+	}
+	if existing.builtin {
 		openers.byScheme[scheme] = added
 	}
 }
@@ -104,6 +111,34 @@ func Open(ctx context.Context, rawURL string, opts ...Option) (*Client, error) {
 	return c, nil
 }
 
+// connect opens a backend, and retries as WithConnectWait allows.
+func connect(ctx context.Context, rawURL string, s *settings) (Locker, error) {
+	cfg := Config{Logger: s.logger}
+	if s.connectWait == 0 {
+		return OpenLocker(ctx, rawURL, cfg)
+	}
+	ctx, cancel := context.WithTimeout(ctx, s.connectWait)
+	defer cancel()
+	var cause error
+	for failures := 0; ; failures++ {
+		l, err := OpenLocker(ctx, rawURL, cfg)
+		if err == nil {
+			return l, nil
+		}
+		interrupted := ctx.Err() != nil
+		temporary := errors.Is(err, ErrUnavailable) || errors.Is(err, context.DeadlineExceeded)
+		if !interrupted && !temporary {
+			return nil, err
+		}
+		if !interrupted || cause == nil { // an interrupted attempt says less than the one before
+			cause = err
+		}
+		if !pause(ctx, failures) {
+			return nil, fmt.Errorf("%w: %w", ctx.Err(), unavailable(cause))
+		}
+	}
+}
+
 // OpenLocker is like [Open] but returns the backend itself, for programs that wrap it before
 // calling [New]. cfg.Dial and cfg.Logger may be nil, and cfg.URL is ignored.
 func OpenLocker(ctx context.Context, rawURL string, cfg Config) (Locker, error) {
@@ -111,8 +146,8 @@ func OpenLocker(ctx context.Context, rawURL string, cfg Config) (Locker, error) 
 	registered := maps.Clone(openers.byScheme)
 	openers.RUnlock()
 	schemes := slices.Sorted(maps.Keys(registered))
-	foreign := slices.DeleteFunc(slices.Clone(schemes), func(s string) bool { return registered[s].builtin })
-	u, warnings, err := lockurl.Parse(rawURL, schemes, foreign...)
+	thirdParty := slices.DeleteFunc(slices.Clone(schemes), func(s string) bool { return registered[s].builtin })
+	u, warnings, err := lockurl.Parse(rawURL, schemes, thirdParty...)
 	if err != nil {
 		return nil, &Error{Op: "open", Err: err}
 	}

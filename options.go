@@ -27,6 +27,7 @@ type DoOption interface {
 // NoLimit is the longest duration. Pass it to [WithWait] or [WithMaxHold] to lift a Client's default.
 const NoLimit time.Duration = math.MaxInt64
 
+// settings is the result of applying options. Calls share one, so code that needs a variant copies it.
 type settings struct {
 	ttl            time.Duration
 	heartbeat      time.Duration // 0: a third of the granted TTL
@@ -50,9 +51,14 @@ type settings struct {
 }
 
 const (
-	defaultTTL            = 15 * time.Second
+	// defaultTTL lets a lock survive a stall of several seconds, and still frees a dead holder's lock soon.
+	defaultTTL = 15 * time.Second
+	// defaultReleaseTimeout allows a few retries. After that, the lock's expiry is not far off.
 	defaultReleaseTimeout = 5 * time.Second
-	compensationTimeout   = time.Minute
+	// compensationTimeout bounds a function that the caller's context cannot cancel.
+	compensationTimeout = time.Minute
+	// minHeartbeat catches a duration without a unit, such as WithHeartbeat(5).
+	minHeartbeat = time.Millisecond
 )
 
 func defaultSettings() settings {
@@ -83,26 +89,37 @@ func with[O DoOption](s *settings, opts []O) (*settings, error) {
 			return nil, err
 		}
 	}
-	valid := changed.ttl - max(margin(changed.ttl), changed.margin)
-	switch s := &changed; {
-	case s.margin > s.ttl-MinTTL:
-		return nil, fmt.Errorf("a margin of %v leaves no time to work in a TTL of %v: use a longer TTL", s.margin, s.ttl)
-	case !s.noHeartbeat && s.heartbeat >= valid:
-		return nil, fmt.Errorf("a heartbeat every %v is too slow for a TTL of %v: use a third of the TTL", s.heartbeat, s.ttl)
-	case !s.noHeartbeat && s.heartbeat > 0 && s.heartbeat < time.Millisecond:
-		return nil, fmt.Errorf("a heartbeat every %v is too frequent: the minimum is 1ms", s.heartbeat)
-	case s.warn != nil && s.warnBefore >= valid:
-		return nil, fmt.Errorf("a warning %v before the deadline would fire at once with a TTL of %v: use a shorter duration", s.warnBefore, s.ttl)
-	case s.maxHold > 0 && s.minHold > s.maxHold:
-		return nil, fmt.Errorf("a minimum hold of %v is longer than the maximum hold of %v", s.minHold, s.maxHold)
-	case s.shared && s.permits > 1:
-		return nil, errors.New("WithShared cannot be combined with WithPermits: the number of readers is unlimited")
-	case s.shared && s.minHold > 0:
-		return nil, errors.New("WithShared cannot be combined with WithMinHold: a reader does not stop another from repeating its work")
+	if err := changed.checkCombination(); err != nil {
+		return nil, err
 	}
 	return &changed, nil
 }
 
+// checkCombination returns an error if options that are valid alone contradict each other.
+func (s *settings) checkCombination() error {
+	validFor := s.ttl - max(margin(s.ttl), s.margin) // from a renewal to the deadline that it sets
+	renewed := !s.noHeartbeat
+	customHeartbeat := renewed && s.heartbeat > 0
+	switch {
+	case s.margin > s.ttl-MinTTL:
+		return fmt.Errorf("a margin of %v leaves no time to work in a TTL of %v: use a longer TTL", s.margin, s.ttl)
+	case renewed && s.heartbeat >= validFor:
+		return fmt.Errorf("a heartbeat every %v is too slow for a TTL of %v: use a third of the TTL", s.heartbeat, s.ttl)
+	case customHeartbeat && s.heartbeat < minHeartbeat:
+		return fmt.Errorf("a heartbeat every %v is too frequent: the minimum is %v", s.heartbeat, minHeartbeat)
+	case s.warn != nil && s.warnBefore >= validFor:
+		return fmt.Errorf("a warning %v before the deadline would fire at once with a TTL of %v: use a shorter duration", s.warnBefore, s.ttl)
+	case s.maxHold > 0 && s.minHold > s.maxHold:
+		return fmt.Errorf("a minimum hold of %v is longer than the maximum hold of %v", s.minHold, s.maxHold)
+	case s.shared && s.permits > 1:
+		return errors.New("WithShared cannot be combined with WithPermits: the number of readers is unlimited")
+	case s.shared && s.minHold > 0:
+		return errors.New("WithShared cannot be combined with WithMinHold: a reader does not stop another from repeating its work")
+	}
+	return nil
+}
+
+// option implements Option.
 type option func(*settings) error
 
 func (o option) apply(s *settings) error {
@@ -113,6 +130,7 @@ func (o option) apply(s *settings) error {
 }
 func (option) option() {}
 
+// doOption implements DoOption but not Option, so Acquire and New do not accept it.
 type doOption func(*settings) error
 
 func (o doOption) apply(s *settings) error {
@@ -122,6 +140,7 @@ func (o doOption) apply(s *settings) error {
 	return o(s)
 }
 
+// positive returns an option that calls set, or fails unless d is greater than zero.
 func positive(name string, d time.Duration, set func(*settings)) Option {
 	return option(func(s *settings) error {
 		if d <= 0 {
@@ -160,7 +179,10 @@ func WithTTL(ttl time.Duration) Option {
 // subtracting any margin set by [WithMargin]. A Client with many locks renews each slightly earlier,
 // at random, to spread the requests.
 func WithHeartbeat(every time.Duration) Option {
-	return positive("WithHeartbeat", every, func(s *settings) { s.heartbeat, s.noHeartbeat = every, false })
+	return positive("WithHeartbeat", every, func(s *settings) {
+		s.heartbeat = every
+		s.noHeartbeat = false
+	})
 }
 
 // WithoutHeartbeat disables automatic renewal. The lock expires after its TTL unless [Lock.Extend]
@@ -177,7 +199,10 @@ func WithoutHeartbeat() Option {
 // The duration must be greater than zero. With [NoLimit], the call waits and retries until its
 // context is done. To try once, use [WithNoWait].
 func WithWait(d time.Duration) Option {
-	return positive("WithWait", d, func(s *settings) { s.wait, s.noWait = d, false })
+	return positive("WithWait", d, func(s *settings) {
+		s.wait = d
+		s.noWait = false
+	})
 }
 
 // WithNoWait makes a call try once, and fail with [ErrHeld] if the key has another holder or a
@@ -185,6 +210,12 @@ func WithWait(d time.Duration) Option {
 // the queue.
 func WithNoWait() Option {
 	return option(func(s *settings) error { s.noWait = true; return nil })
+}
+
+// WithConnectWait makes [Open] retry for up to d while the server is unavailable, as it is when it is
+// still starting. Bad credentials and bad URLs fail at once. Other calls ignore this option.
+func WithConnectWait(d time.Duration) Option {
+	return positive("WithConnectWait", d, func(s *settings) { s.connectWait = d })
 }
 
 // WithHolder sets the label that identifies the holder in a [HeldError] and in [Client.Inspect].

@@ -10,6 +10,10 @@ import (
 	"sync"
 )
 
+// The server knows nothing of permits: each is an ordinary lock on a key of its own, called a slot.
+// This file has the API, the slots' keys and their inspection. A call with WithNoWait continues in
+// permits_try.go. Any other continues in permits_wait.go, and permits_poll.go finds slots for it.
+
 // MaxPermits is the largest value that [WithPermits] accepts.
 const MaxPermits = 64
 
@@ -45,8 +49,9 @@ func (l *Lock) Slot() int { return l.slot }
 // InspectPermits returns the holders of a semaphore with n permits, in the order of their slots. It
 // calls [Client.Inspect] for each slot, so the result is not a snapshot of one moment.
 func (c *Client) InspectPermits(ctx context.Context, key string, n int) ([]Holding, error) {
-	s := settings{ttl: MinTTL}
-	if err := errors.Join(WithPermits(n).apply(&s), s.validateKey(key)); err != nil {
+	s := settings{ttl: MinTTL} // validateKey needs a valid TTL
+	permitsErr := WithPermits(n).apply(&s)
+	if err := errors.Join(permitsErr, s.validateKey(key)); err != nil {
 		return nil, &Error{Op: "inspect", Key: key, Err: err}
 	}
 	slots := make([]int, n)
@@ -65,8 +70,12 @@ func (c *Client) InspectPermits(ctx context.Context, key string, n int) ([]Holdi
 	return holders, nil
 }
 
-const slotSuffix = "#slot"
+const (
+	slotSuffix = "#slot"
+	noSlot     = -1
+)
 
+// slotKey returns the key that the server locks for a slot.
 func slotKey(key string, slot int) string {
 	if slot <= 0 {
 		return key
@@ -74,15 +83,22 @@ func slotKey(key string, slot int) string {
 	return key + slotSuffix + strconv.Itoa(slot)
 }
 
-// splitSlotKey is the inverse of slotKey.
+// splitSlotKey is the inverse of slotKey. A key that slotKey cannot produce, such as "k#slot01", is
+// its own slot 0.
 func splitSlotKey(key string) (name string, slot int) {
-	if i := strings.LastIndex(key, slotSuffix); i >= 0 {
-		slot, err := strconv.Atoi(key[i+len(slotSuffix):])
-		if err == nil && slotKey(key[:i], slot) == key && slot < MaxPermits {
-			return key[:i], slot
-		}
+	i := strings.LastIndex(key, slotSuffix)
+	if i < 0 {
+		return key, 0
 	}
-	return key, 0
+	name = key[:i]
+	slot, err := strconv.Atoi(key[i+len(slotSuffix):])
+	if err != nil || slot >= MaxPermits {
+		return key, 0
+	}
+	if slotKey(name, slot) != key {
+		return key, 0
+	}
+	return name, slot
 }
 
 // slotState is the result of inspecting a slot.
@@ -95,14 +111,15 @@ type slotState struct {
 // mayBeFree is also true after an error, because an acquire can succeed where Inspect does not.
 func (s slotState) mayBeFree() bool { return s.err != nil || s.Token == 0 }
 
-// inspectSlots inspects slots concurrently. Unlike an acquire, that ties up no free permit.
+// inspectSlots sends one Inspect for each slot, all at once. Acquiring the slots at once instead
+// would take every free permit, and other callers would be refused meanwhile.
 func (c *Client) inspectSlots(ctx context.Context, key string, slots []int) []slotState {
 	states := make([]slotState, len(slots))
 	var calls sync.WaitGroup
 	for i, slot := range slots {
 		calls.Go(func() {
 			holding, err := c.inspectServer(ctx, slotKey(key, slot))
-			states[i] = slotState{holding, slot, err}
+			states[i] = slotState{Holding: holding, slot: slot, err: err}
 		})
 	}
 	calls.Wait()
@@ -126,7 +143,8 @@ func (c *Client) inspectsInBatches() bool {
 	return ok && batches.InspectsFor(inspector)
 }
 
-// readTokens is like inspectSlots for a caller that needs only the tokens.
+// readTokens is like inspectSlots for a caller that needs only the tokens, which a BatchInspector
+// returns in one request.
 func (c *Client) readTokens(ctx context.Context, key string, slots []int) []slotState {
 	if len(slots) == 0 || !c.inspectsInBatches() {
 		return c.inspectSlots(ctx, key, slots)
@@ -142,20 +160,26 @@ func (c *Client) readTokens(ctx context.Context, key string, slots []int) []slot
 	})
 	states := make([]slotState, len(slots))
 	for i, slot := range slots {
-		if states[i] = (slotState{slot: slot, err: err}); i < len(tokens) {
+		states[i] = slotState{slot: slot, err: err}
+		if i < len(tokens) {
 			states[i].Token = tokens[i]
 		}
 	}
 	return states
 }
 
-// otherSlots returns the slots that may be free, in the order in which to try them. The order is
-// random, to spread callers over the slots. Those that this Client holds without renewal come last.
-func (c *Client) otherSlots(key string, permits int) []int {
+// candidateSlots returns the slots that may be free, in the order in which to try them. The order is
+// random, to spread callers over the slots.
+//
+// It omits the slots that this Client holds and renews. Those that it holds without renewal come
+// last, because it would not have noticed if they were revoked.
+func (c *Client) candidateSlots(key string, permits int) []int {
 	var others, unrenewed []int
 	for _, slot := range rand.Perm(permits) {
-		switch own := c.queue.holderOf(slotKey(key, slot), anyLock); {
-		case own == nil || own.Err() != nil:
+		own := c.queue.holderOf(slotKey(key, slot), anyLock)
+		heldHere := own != nil && own.Err() == nil
+		switch {
+		case !heldHere:
 			others = append(others, slot)
 		case !own.isRenewed():
 			unrenewed = append(unrenewed, slot)
@@ -164,12 +188,16 @@ func (c *Client) otherSlots(key string, permits int) []int {
 	return append(others, unrenewed...)
 }
 
-// rounds splits slots for readTokens. Where each slot costs a request, a small round comes first. It
-// finds a free slot unless the semaphore is almost full.
-func (c *Client) rounds(slots []int) [][]int {
-	const sample = 8
-	if len(slots) <= sample || c.inspectsInBatches() {
+// sampleSlots is the size of the first round of inspections. With a quarter of the slots free, a
+// sample of this size has one of them nine times out of ten.
+const sampleSlots = 8
+
+// inspectionRounds splits slots into the groups that a caller passes to readTokens in turn, until it
+// has a permit. Where each slot costs a request, a small sample comes first. That spares most of the
+// requests, at the price of one more round trip if the semaphore is almost full.
+func (c *Client) inspectionRounds(slots []int) [][]int {
+	if len(slots) <= sampleSlots || c.inspectsInBatches() {
 		return [][]int{slots}
 	}
-	return [][]int{slots[:sample], slots[sample:]}
+	return [][]int{slots[:sampleSlots], slots[sampleSlots:]}
 }

@@ -2,18 +2,82 @@ package locker
 
 import (
 	"context"
-	"math/rand/v2"
 	"time"
 
+	"github.com/locker/locker/internal/pace"
 	"github.com/locker/locker/internal/polling"
 )
 
-// A full semaphore is polled at about 40 slots a second, however many callers wait.
 const (
-	pollPerSlot     = 30 * time.Millisecond
+	// pollPerSlot limits the polls of a full semaphore to about 40 slots a second, however many
+	// callers wait.
+	pollPerSlot = 30 * time.Millisecond
+	// minPollInterval keeps a semaphore with few slots from being polled more often than is useful.
 	minPollInterval = 250 * time.Millisecond
+	// confirmDelay is how soon all slots are tried after a doubtful first inspection, because a permit
+	// may have been free all along. It lets the first waiter take its place at the server before that.
+	confirmDelay = 5 * time.Millisecond
+	// lastLookLead is how long before its end a wait looks for a free slot once more, besides the time
+	// that the requests take. It allows for a late timer and a slow reply.
+	lastLookLead = 50 * time.Millisecond
+	// lastLookShared is the age up to which a poll also serves as another wait's last look. It bounds
+	// the polls when many waits end at about the same time.
+	lastLookShared = lastLookLead / 2
+	// maxInspectionRounds is the most groups that inspectionRounds returns.
+	maxInspectionRounds = 2
 )
 
+// isPolling reports whether the poller has been started. The caller holds sem.mu.
+func (sem *semaphore) isPolling() bool { return sem.stopPolling != nil }
+
+// startPolling starts the poller. It has the values of ctx, but runs until the last waiter leaves.
+// The caller holds sem.mu.
+func (sem *semaphore) startPolling(ctx context.Context) {
+	ctx, sem.stopPolling = context.WithCancel(context.WithoutCancel(ctx))
+	sem.client.work.Go(func() { sem.poll(ctx) })
+}
+
+// poll looks for free slots until ctx is done.
+//
+// Normally each poll inspects the slots. A doubtful Inspector may read the wrong keys, so with one,
+// every other poll confirms instead: it has the first waiter try all slots. The last look of a wait
+// then does both.
+func (sem *semaphore) poll(ctx context.Context) {
+	interval := sem.pollInterval()
+	backoff := pace.Backoff{Min: interval / 4, Max: interval} // so that a short hold costs a short wait
+	doubtful := sem.client.doubtsInspector()
+	lastLook := false
+	for n := 0; ctx.Err() == nil; n++ {
+		first, odd := n == 0, n%2 == 1
+		confirms := doubtful && (odd || lastLook)
+		conclusive := !doubtful || confirms
+		if conclusive {
+			sem.noteLook()
+		}
+
+		slots := sem.client.candidateSlots(sem.key, sem.permits)
+		var skipped [][]int
+		switch {
+		case first || lastLook: // a refusal may rest on these, so they must ask the server
+			skipped = sem.pollRounds(ctx, sem.client.inspectionRounds(slots))
+		case !confirms: // the backend may reply from a watch
+			skipped = sem.pollRounds(polling.Mark(ctx), sem.client.inspectionRounds(slots))
+		}
+		if confirms {
+			sem.confirm(slots)
+		}
+
+		longest := backoff.Delay(n)
+		delay := pace.Between(longest-longest/4, longest) // so that clients do not poll in step
+		mayHaveOverlooked := first && doubtful && !sem.served()
+		if mayHaveOverlooked {
+			delay = confirmDelay
+		}
+		lastLook = sem.awaitNextPoll(ctx, delay, skipped)
+	}
+}
+
+// pollInterval returns the longest pause between two polls.
 func (sem *semaphore) pollInterval() time.Duration {
 	interval := max(minPollInterval, time.Duration(sem.permits)*pollPerSlot)
 	if caps := sem.client.locker.Capabilities(); !caps.Notifies {
@@ -22,82 +86,55 @@ func (sem *semaphore) pollInterval() time.Duration {
 	return interval
 }
 
-// lastLookLead is how long before its end a wait looks for a free slot once more, besides the time
-// that the requests take. It allows for a late timer and a slow reply.
-const lastLookLead = 50 * time.Millisecond
+// pollsAreOverdue reports whether a responsive server would have shown a held slot again by now. The
+// caller holds sem.mu.
+func (sem *semaphore) pollsAreOverdue() bool {
+	longestPoll := maxInspectionRounds * pace.Silence
+	return time.Since(sem.heldAt) > sem.pollInterval()+longestPoll
+}
 
 // untilLastLook returns how soon a waiter has to call lookNow to get a free slot by its deadline.
 func (sem *semaphore) untilLastLook(deadline time.Time) time.Duration {
-	roundTrips := 3 // two rounds of inspections, and an attempt
-	if _, inspects := As[Inspector](sem.client.locker); !inspects || sem.client.doubtsInspector() {
+	roundTrips := maxInspectionRounds + 1 // and one attempt
+	_, inspects := As[Inspector](sem.client.locker)
+	triesEverySlot := !inspects || sem.client.doubtsInspector()
+	if triesEverySlot {
 		roundTrips += sem.permits
 	}
 	sem.mu.Lock()
 	defer sem.mu.Unlock()
-	return time.Until(deadline) - lastLookLead - time.Duration(roundTrips)*sem.roundTrip
+	requests := time.Duration(roundTrips) * sem.roundTrip
+	return time.Until(deadline) - requests - lastLookLead
 }
 
-// lookNow brings the next poll forward. Waits that end at about the same time share one.
+// lookNow brings the next poll forward, unless one has only just begun.
 func (sem *semaphore) lookNow() {
 	sem.mu.Lock()
 	defer sem.mu.Unlock()
-	if time.Since(sem.lookedAt) > lastLookLead/2 {
+	if time.Since(sem.lookedAt) > lastLookShared {
 		notify(sem.pollNow)
 	}
 }
 
-// confirmDelay is how soon all slots are tried after a doubtful first inspection, because a permit
-// may have been free all along. It lets the first waiter take its place at the server before that.
-const confirmDelay = 5 * time.Millisecond
-
-// poll looks for free slots until ctx is done. If the Inspector is in doubt, every other poll has the
-// first waiter try all slots instead, and the last look of a wait does both.
-func (sem *semaphore) poll(ctx context.Context) {
-	interval, doubts := sem.pollInterval(), sem.client.doubtsInspector()
-	delay, urgent := interval/4, false
-	for n := 0; ctx.Err() == nil; n++ {
-		confirms := doubts && (urgent || n%2 == 1)
-		if confirms || !doubts {
-			sem.noteLook()
-		}
-		slots := sem.client.otherSlots(sem.key, sem.permits)
-		var rest [][]int
-		switch {
-		case n == 0 || urgent:
-			rest = sem.pollRounds(ctx, sem.client.rounds(slots))
-		case !confirms:
-			rest = sem.pollRounds(polling.Mark(ctx), sem.client.rounds(slots))
-		}
-		if confirms {
-			sem.confirm(slots)
-		}
-		pause := delay - rand.N(delay/4)
-		if n == 0 && doubts && !sem.served() {
-			pause = confirmDelay
-		}
-		urgent = sem.awaitNextPoll(ctx, pause, rest)
-		delay = min(2*delay, interval)
-	}
-}
-
+// noteLook records the start of a poll that cannot overlook a free slot.
 func (sem *semaphore) noteLook() {
 	sem.mu.Lock()
 	defer sem.mu.Unlock()
 	sem.lookedAt = time.Now()
 }
 
-// awaitNextPoll waits for pause, and reports whether lookNow cut it short.
+// awaitNextPoll waits for delay, and reports whether lookNow cut it short.
 //
-// A poll that stopped early resumes with its remaining rounds when the offers run out. It does not
-// start over, so each slot is inspected at most once per pause.
-func (sem *semaphore) awaitNextPoll(ctx context.Context, pause time.Duration, rest [][]int) (urgent bool) {
-	timer := time.NewTimer(pause)
+// Meanwhile it inspects the rounds that the last poll skipped, if the offers run out. It does not
+// start over, so each slot is inspected at most once per delay.
+func (sem *semaphore) awaitNextPoll(ctx context.Context, delay time.Duration, skipped [][]int) (lastLook bool) {
+	timer := time.NewTimer(delay)
 	defer timer.Stop()
 	for {
 		select {
 		case <-sem.demand:
-			if len(rest) > 0 && !sem.served() {
-				rest = sem.pollRounds(ctx, rest)
+			if len(skipped) > 0 && !sem.served() {
+				skipped = sem.pollRounds(ctx, skipped)
 			}
 		case <-sem.pollNow:
 			return true
@@ -110,14 +147,16 @@ func (sem *semaphore) awaitNextPoll(ctx context.Context, pause time.Duration, re
 }
 
 // pollRounds inspects rounds of slots until every waiter has an offer. It returns the other rounds.
-func (sem *semaphore) pollRounds(ctx context.Context, rounds [][]int) [][]int {
+func (sem *semaphore) pollRounds(ctx context.Context, rounds [][]int) (skipped [][]int) {
 	var states []slotState
-	for ; len(rounds) > 0 && !sem.served(); rounds = rounds[1:] {
-		call, start := within(ctx, nil, inspectTimeout), time.Now()
+	for len(rounds) > 0 && !sem.served() {
+		call := within(ctx, nil, inspectTimeout)
+		start := time.Now()
 		seen := sem.client.readTokens(call, sem.key, rounds[0])
 		call.end()
 		sem.offerFree(seen, time.Since(start))
 		states = append(states, seen...)
+		rounds = rounds[1:]
 	}
 	sem.finishPoll(states)
 	return rounds
@@ -151,42 +190,80 @@ func (sem *semaphore) offerFree(states []slotState, took time.Duration) {
 		if seen.mayBeFree() {
 			sem.offer(seen.slot)
 		} else {
-			sem.heldAt, sem.roundTrip = time.Now(), took
+			sem.foundHeld(took)
 		}
 	}
 }
 
-// finishPoll counts the handoffs that a poll has found, and moves the target if it is stuck.
+// finishPoll updates the target with all that a poll has found, and tells the first waiter.
 func (sem *semaphore) finishPoll(states []slotState) {
 	sem.mu.Lock()
 	defer sem.mu.Unlock()
-	defer sem.wakeFirst()
-	if sem.tokens == nil {
-		sem.tokens, sem.handoffs = make([]uint64, sem.permits), make([]int, sem.permits)
-	}
+	// A poll omits this Client's own slots. Their renewals show that they are held.
 	for slot := range sem.permits {
 		if own := sem.ownHolder(slot); own != nil && !own.renewalsFail() {
 			sem.heldAt = time.Now()
 		}
 	}
-	busiest, advanced := noSlot, false
+	sem.target.update(states, sem.permits)
+	sem.wakeFirst()
+}
+
+// waitTarget is the slot for which a semaphore's first waiter queues at the server.
+//
+// Its holder may keep it for hours while other slots change hands between two polls. So if the target
+// keeps its holder while another slot has threshold handoffs, that slot becomes the target. A move
+// costs the place in the server's queue, so each one doubles the threshold.
+type waitTarget struct {
+	slot      int      // noSlot before the first poll, and while this Client holds every slot
+	tokens    []uint64 // of each slot at its last poll; nil before the first has finished
+	handoffs  []int    // of each slot, since the target last changed hands or moved
+	threshold int
+}
+
+// firstMoveThreshold is more than one, because a single handoff does not show that a slot is busy.
+const firstMoveThreshold = 2
+
+// polled reports whether a poll has finished.
+func (t *waitTarget) polled() bool { return t.tokens != nil }
+
+// reset starts over with a new slot.
+func (t *waitTarget) reset(slot int) {
+	t.slot = slot
+	t.threshold = firstMoveThreshold
+	clear(t.handoffs)
+}
+
+// update counts the handoffs that a poll has found, and moves the target if it is stuck.
+func (t *waitTarget) update(states []slotState, permits int) {
+	if !t.polled() {
+		t.tokens = make([]uint64, permits)
+		t.handoffs = make([]int, permits)
+	}
+	busy := noSlot
+	targetChangedHands := false
 	for _, seen := range states {
-		changed := seen.Token != sem.tokens[seen.slot] && sem.tokens[seen.slot] != 0
-		sem.tokens[seen.slot] = seen.Token
+		previous := t.tokens[seen.slot]
+		t.tokens[seen.slot] = seen.Token
+		changedHands := previous != 0 && previous != seen.Token
+		unknown := seen.err != nil // without tokens, any other slot may be the better one
 		switch {
-		case seen.slot == sem.target:
-			advanced = changed
-		case changed, seen.err != nil: // without tokens, any other slot may be the better one
-			if sem.handoffs[seen.slot]++; sem.handoffs[seen.slot] >= sem.patience {
-				busiest = seen.slot
+		case seen.slot == t.slot:
+			targetChangedHands = changedHands
+		case changedHands || unknown:
+			t.handoffs[seen.slot]++
+			if t.handoffs[seen.slot] >= t.threshold {
+				busy = seen.slot
 			}
 		}
 	}
+	stuck := t.slot != noSlot && busy != noSlot
 	switch {
-	case advanced:
-		clear(sem.handoffs)
-	case busiest != noSlot && sem.target != noSlot:
-		clear(sem.handoffs)
-		sem.target, sem.patience = busiest, 2*sem.patience
+	case targetChangedHands: // its queue is advancing
+		clear(t.handoffs)
+	case stuck:
+		t.slot = busy
+		t.threshold *= 2
+		clear(t.handoffs)
 	}
 }

@@ -8,7 +8,7 @@ import (
 
 // tryPermit is like attempt for any one of the key's slots, with s.noWait set.
 func (c *Client) tryPermit(ctx, wait context.Context, key string, s *settings) (*Lock, error) {
-	slots := c.otherSlots(key, s.permits)
+	slots := c.candidateSlots(key, s.permits)
 	if len(slots) == 0 {
 		return nil, &HeldError{Key: key}
 	}
@@ -23,10 +23,14 @@ func (c *Client) tryPermit(ctx, wait context.Context, key string, s *settings) (
 		return l, err
 	}
 
+	// Guess first: if the slot is free, the permit takes one round trip. Here and below, a grant or
+	// any error but ErrHeld ends the call.
 	if l, err := try(slots[0]); !errors.Is(err, ErrHeld) {
 		return l, err
 	}
-	for _, round := range c.rounds(slots[1:]) {
+
+	// Inspect the other slots, and try those that look free.
+	for _, round := range c.inspectionRounds(slots[1:]) {
 		for _, seen := range c.scanSlots(ctx, wait, key, round) {
 			if !seen.mayBeFree() {
 				continue
@@ -39,8 +43,10 @@ func (c *Client) tryPermit(ctx, wait context.Context, key string, s *settings) (
 	if !c.doubtsInspector() {
 		return nil, &HeldError{Key: key}
 	}
+
+	// The inspections may have read the wrong keys, so only an attempt proves that a slot is held.
 	for _, slot := range slots {
-		if misses.since(slot, began) {
+		if misses.heldSince(slot, began) {
 			continue
 		}
 		if l, err := try(slot); !errors.Is(err, ErrHeld) {
@@ -50,8 +56,8 @@ func (c *Client) tryPermit(ctx, wait context.Context, key string, s *settings) (
 	return nil, &HeldError{Key: key}
 }
 
-// misses lets concurrent calls of tryPermit share the attempts that found a slot held, so that they
-// do not each try every slot.
+// A miss is an attempt that found its slot held. Concurrent calls of tryPermit share their misses, so
+// that they do not each try every slot.
 type misses struct {
 	mu    sync.Mutex
 	byKey map[string]*slotMisses // only keys that have a caller
@@ -79,6 +85,7 @@ func (m *misses) join(key string) (*slotMisses, uint64) {
 	return slots, slots.tick()
 }
 
+// leave undoes join.
 func (m *misses) leave(key string) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -89,6 +96,7 @@ func (m *misses) leave(key string) {
 	}
 }
 
+// tick returns a number that is greater than all that it returned before.
 func (m *slotMisses) tick() uint64 {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -96,14 +104,15 @@ func (m *slotMisses) tick() uint64 {
 	return m.ticks
 }
 
+// record notes a miss whose request was sent at the given tick.
 func (m *slotMisses) record(slot int, sent uint64) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	m.latest[slot] = max(m.latest[slot], sent)
 }
 
-// since reports whether an attempt that was sent after the given tick found the slot held.
-func (m *slotMisses) since(slot int, tick uint64) bool {
+// heldSince reports whether an attempt that was sent after the given tick found the slot held.
+func (m *slotMisses) heldSince(slot int, tick uint64) bool {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	return m.latest[slot] > tick
@@ -112,8 +121,10 @@ func (m *slotMisses) since(slot int, tick uint64) bool {
 // scans runs one scan of a key's slots at a time. Callers share the next scan, and never join a
 // running one, whose results could be older than their call.
 type scans struct {
-	mu   sync.Mutex
-	next map[string]*scan // has the key while runScans runs; nil if no caller waits for another scan
+	mu sync.Mutex
+	// next has an entry for a key as long as runScans runs for it. The value is the scan that callers
+	// can still join, or nil if none has asked for another.
+	next map[string]*scan
 }
 
 // scan inspects every slot that one of its callers wants.
@@ -124,7 +135,8 @@ type scan struct {
 	done   chan struct{}
 }
 
-// scanSlots is like readTokens, but shares the requests with concurrent callers.
+// scanSlots is like readTokens, but shares the requests with concurrent callers. If wait ends first,
+// it reports the error for one slot. The caller then tries that slot, and fails with wait's error.
 func (c *Client) scanSlots(ctx, wait context.Context, key string, slots []int) []slotState {
 	if len(slots) == 0 {
 		return nil
@@ -142,7 +154,7 @@ func (c *Client) scanSlots(ctx, wait context.Context, key string, slots []int) [
 	return states
 }
 
-// joinScan adds slots to the key's next scan.
+// joinScan adds slots to the key's next scan, and makes sure that it will run.
 func (c *Client) joinScan(ctx context.Context, key string, slots []int) *scan {
 	c.scans.mu.Lock()
 	defer c.scans.mu.Unlock()
@@ -162,7 +174,11 @@ func (c *Client) joinScan(ctx context.Context, key string, slots []int) *scan {
 
 // runScans runs the key's scans until no caller waits for another.
 func (c *Client) runScans(key string) {
-	for sc := c.scans.take(key); sc != nil; sc = c.scans.take(key) {
+	for {
+		sc := c.scans.take(key)
+		if sc == nil {
+			return
+		}
 		var slots []int
 		for slot, wanted := range sc.wanted {
 			if wanted {

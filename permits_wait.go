@@ -13,54 +13,68 @@ import (
 	"github.com/locker/locker/internal/pace"
 )
 
-// awaitPermit is like attempt for any one of the key's slots. It tries the slots that the semaphore
-// offers it. While it is first in line, it also waits at the server for one slot, so that clients
-// that keep retaking their permits cannot starve it.
+// awaitPermit is like attempt for any one of the key's slots. The caller joins the Client's queue for
+// the semaphore, and then gets a permit in one of two ways:
+//
+//   - The semaphore offers it a slot that may be free, and it tries that slot without waiting.
+//   - While it is the first waiter, it also waits at the server for one slot, the target. Otherwise
+//     clients that keep retaking their permits could starve it.
 func (c *Client) awaitPermit(ctx, wait context.Context, key string, s *settings) (*Lock, error) {
 	sem, w := c.joinSemaphore(key, s.permits)
 	defer sem.leave(w)
-	try := *s
-	try.noWait = true
-	queued := slotRequest{slot: noSlot}
+	once := *s
+	once.noWait = true
+	queued := slotRequest{slot: noSlot} // the wait for the target
 	defer func() { queued.abandon() }()
-	var start time.Time // of the latest request
-	end := func(l *Lock, err error) (*Lock, error) {
-		switch {
-		case err == nil:
-		case wait.Err() != nil:
-			err = sem.explain(err)
-		case errors.Is(err, ErrUnavailable) && time.Since(start) > pace.Silence:
+
+	var sent time.Time // of the latest request
+	finish := func(l *Lock, err error) (*Lock, error) {
+		if err == nil {
+			return l, nil
+		}
+		if wait.Err() != nil {
+			return nil, sem.explain(err)
+		}
+		hung := errors.Is(err, ErrUnavailable) && time.Since(sent) > pace.Silence
+		if hung {
 			sem.disperse()
 		}
-		return l, err
+		return nil, err
 	}
+
 	deadline, needsLastLook := wait.Deadline()
 	for wait.Err() == nil {
 		offer, target := sem.next(ctx, w, queued.slot)
-		if offer == noSlot && target != queued.slot {
+		targetMoved := offer == noSlot && target != queued.slot
+		if targetMoved {
 			queued.abandon()
-			queued, start = c.requestSlot(ctx, wait, key, target, s), time.Now()
+			queued = c.requestSlot(ctx, wait, key, target, s)
+			sent = time.Now()
 		}
 		select {
 		case r := <-queued.result: // takes precedence over an offer
-			return end(r.lock, r.err)
+			return finish(r.lock, r.err)
 		default:
 		}
+
 		if offer != noSlot {
-			start = time.Now()
-			if l, err := c.attempt(ctx, wait, key, offer, &try); !errors.Is(err, ErrHeld) {
-				return end(l, err)
+			sent = time.Now()
+			l, err := c.attempt(ctx, wait, key, offer, &once)
+			if !errors.Is(err, ErrHeld) {
+				return finish(l, err)
 			}
-			sem.missed(w, time.Since(start))
+			sem.missed(w, time.Since(sent))
 			continue
 		}
+
+		// A wait must not end with ErrHeld because of an old poll, so it asks for a last one.
 		var lastLook <-chan time.Time
 		if needsLastLook {
 			lastLook = time.NewTimer(sem.untilLastLook(deadline)).C
 		}
 		select {
 		case r := <-queued.result:
-			return end(r.lock, r.err)
+			return finish(r.lock, r.err)
 		case <-lastLook:
 			needsLastLook = false
 			sem.lookNow()
@@ -68,7 +82,7 @@ func (c *Client) awaitPermit(ctx, wait context.Context, key string, s *settings)
 		case <-wait.Done():
 		}
 	}
-	return end(nil, wait.Err())
+	return finish(nil, wait.Err())
 }
 
 // slotRequest is a wait at the server that runs in the background.
@@ -83,6 +97,7 @@ type slotResult struct {
 	err  error
 }
 
+// requestSlot starts to wait for a slot. For noSlot it returns a request that never has a result.
 func (c *Client) requestSlot(ctx, wait context.Context, key string, slot int, s *settings) slotRequest {
 	if slot == noSlot {
 		return slotRequest{slot: noSlot}
@@ -92,14 +107,14 @@ func (c *Client) requestSlot(ctx, wait context.Context, key string, slot int, s 
 	c.work.Go(func() {
 		l, err := c.attempt(ctx, wait, key, slot, s)
 		select {
-		case result <- slotResult{l, err}:
+		case result <- slotResult{lock: l, err: err}:
 		case <-wait.Done():
 			if err == nil {
 				l.discard(ctx)
 			}
 		}
 	})
-	return slotRequest{slot, result, cancel}
+	return slotRequest{slot: slot, result: result, cancel: cancel}
 }
 
 // abandon withdraws the request, or releases a lock that nobody has received.
@@ -108,8 +123,6 @@ func (r slotRequest) abandon() {
 		r.cancel()
 	}
 }
-
-const noSlot = -1
 
 // semaphores holds the semaphores for which a Client's callers are waiting.
 type semaphores struct {
@@ -123,45 +136,40 @@ type semaphoreID struct {
 }
 
 // semaphore is the local queue for a key's permits. It offers each slot that may be free to one
-// waiter, in FIFO order. It learns of such slots from local releases and by polling.
+// waiter, in FIFO order. It learns of such slots from local releases and by polling. It exists only
+// while it has a waiter.
 type semaphore struct {
 	semaphoreID
 	client *Client
-	mu     *sync.Mutex
+	mu     *sync.Mutex // that of the Client's semaphores
 
-	waiters list.List // of *permitWaiter
-	free    []int     // slots to offer, from the end; at first all, as a guess
-	heldAt  time.Time // when a slot was last found held
+	waiters list.List  // of *permitWaiter
+	free    []int      // slots to offer, from the end; at first all candidates, as a guess
+	target  waitTarget // the slot for which the first waiter queues at the server
 
 	// unconfirmed holds slots that only a doubtful Inspector says are held. The first waiter tries
 	// them all. If they were offered to several waiters, a later one could get the only free slot.
 	unconfirmed []int
 
-	dispersedAt time.Time
+	// The poller is a goroutine that starts when the first waiter runs out of offers.
+	stopPolling context.CancelFunc // nil until then
+	demand      chan struct{}      // tells it that a waiter may have no offer
+	pollNow     chan struct{}      // tells it that a wait is about to end
 
-	stopPolling context.CancelFunc // nil until a waiter has run out of offers
-	demand      chan struct{}      // a waiter may have no offer
-	pollNow     chan struct{}      // a wait is about to end
-	lookedAt    time.Time          // when the latest poll began that is sure to find a free slot
-	roundTrip   time.Duration      // how long the latest inspection or failed attempt took
-	tokens      []uint64           // of each slot at its last poll; nil before the first has finished
-
-	// The first waiter queues at the server for the target. If that slot keeps its holder while
-	// another changes hands patience times, the other becomes the target. A move costs the place
-	// in the server's queue, so each one doubles patience.
-	target   int
-	handoffs []int // of each slot since the target's last
-	patience int
+	lookedAt    time.Time     // when the latest poll began that cannot overlook a free slot
+	heldAt      time.Time     // when a slot was last found held
+	roundTrip   time.Duration // how long the latest inspection or attempt took that found one held
+	dispersedAt time.Time     // when disperse last took effect
 }
 
+// permitWaiter is one call of awaitPermit.
 type permitWaiter struct {
-	element *list.Element
+	element *list.Element // its place in semaphore.waiters
 	offer   int           // the slot to try, or noSlot
 	wake    chan struct{} // the result of next may have changed
 }
 
-func (w *permitWaiter) signal() { notify(w.wake) }
-
+// notify signals a channel with a buffer of one, unless a signal is already pending.
 func notify(wake chan<- struct{}) {
 	select {
 	case wake <- struct{}{}:
@@ -176,32 +184,39 @@ func (c *Client) joinSemaphore(key string, permits int) (*semaphore, *permitWait
 	id := semaphoreID{key, permits}
 	sem := c.semaphores.all[id]
 	if sem == nil {
+		guesses := c.candidateSlots(key, permits)
+		slices.Reverse(guesses) // the best is offered first, from the end
 		sem = &semaphore{
-			semaphoreID: id, client: c, mu: &c.semaphores.mu, target: noSlot,
-			free: c.otherSlots(key, permits), demand: make(chan struct{}, 1), pollNow: make(chan struct{}, 1),
+			semaphoreID: id,
+			client:      c,
+			mu:          &c.semaphores.mu,
+			free:        guesses,
+			target:      waitTarget{slot: noSlot},
+			demand:      make(chan struct{}, 1),
+			pollNow:     make(chan struct{}, 1),
 		}
-		slices.Reverse(sem.free)
 		c.semaphores.all[id] = sem
 	}
 	w := &permitWaiter{offer: noSlot, wake: make(chan struct{}, 1)}
 	w.element = sem.waiters.PushBack(w)
-	sem.offer()
+	sem.handOut()
 	return sem, w
 }
 
+// leave removes a waiter, and passes on its offer. The last waiter ends the semaphore.
 func (sem *semaphore) leave(w *permitWaiter) {
 	sem.mu.Lock()
 	defer sem.mu.Unlock()
 	sem.waiters.Remove(w.element)
 	if sem.waiters.Len() == 0 {
 		delete(sem.client.semaphores.all, sem.semaphoreID)
-		if sem.stopPolling != nil {
+		if sem.isPolling() {
 			sem.stopPolling()
 		}
 		return
 	}
 	if w.offer != noSlot {
-		sem.offer(w.offer)
+		sem.offer(w.offer) // takeFree drops it again if w now holds it
 	}
 	sem.wakeFirst()
 }
@@ -223,44 +238,71 @@ func (s *semaphores) waitersFor(key string) (n int) {
 		return 0
 	}
 	name, slot := splitSlotKey(key)
-	for permits := slot + 1; permits <= MaxPermits; permits++ {
+	for permits := slot + 1; permits <= MaxPermits; permits++ { // every size that includes the slot
 		sem := s.all[semaphoreID{name, permits}]
 		if sem == nil {
 			continue
 		}
 		n += sem.waiters.Len()
-		if sem.target == slot {
+		if sem.target.slot == slot {
 			n-- // the first waiter has a request for this slot, and is counted with it
 		}
 	}
 	return n
 }
 
-// offer adds slots to the free ones, and hands those out. The caller holds sem.mu.
-func (sem *semaphore) offer(slots ...int) {
-	for _, slot := range slots {
-		if !slices.Contains(sem.free, slot) {
-			sem.free = append(sem.free, slot)
-		}
+// offer adds a slot to the free ones, and hands those out. The caller holds sem.mu.
+func (sem *semaphore) offer(slot int) {
+	if !slices.Contains(sem.free, slot) {
+		sem.free = append(sem.free, slot)
 	}
-	for e := sem.waiters.Front(); e != nil && len(sem.free) > 0; {
+	sem.handOut()
+}
+
+// handOut gives a free slot to each waiter that has no offer, until none is left. The caller holds
+// sem.mu.
+func (sem *semaphore) handOut() {
+	for e := sem.waiters.Front(); e != nil && len(sem.free) > 0; e = e.Next() {
 		w := e.Value.(*permitWaiter)
 		if w.offer != noSlot {
-			e = e.Next()
 			continue
 		}
-		slot := sem.free[len(sem.free)-1]
-		sem.free = sem.free[:len(sem.free)-1]
-		if !sem.client.queue.inUse(slotKey(sem.key, slot)) {
-			w.offer = slot
-			w.signal()
+		w.offer = sem.takeFree()
+		if w.offer != noSlot {
+			notify(w.wake)
 		}
 	}
 }
 
+// takeFree removes and returns a slot to offer, or noSlot. The caller holds sem.mu.
+func (sem *semaphore) takeFree() int {
+	for len(sem.free) > 0 {
+		last := len(sem.free) - 1
+		slot := sem.free[last]
+		sem.free = sem.free[:last]
+		if !sem.inUse(slot) {
+			return slot
+		}
+	}
+	return noSlot
+}
+
+// takeUnconfirmed removes and returns a slot to confirm, or noSlot. The caller holds sem.mu.
+func (sem *semaphore) takeUnconfirmed() int {
+	for len(sem.unconfirmed) > 0 {
+		slot := sem.unconfirmed[0]
+		sem.unconfirmed = sem.unconfirmed[1:]
+		if !sem.inUse(slot) {
+			return slot
+		}
+	}
+	return noSlot
+}
+
+// wakeFirst makes the first waiter call next again. The caller holds sem.mu.
 func (sem *semaphore) wakeFirst() {
 	if first := sem.waiters.Front(); first != nil {
-		first.Value.(*permitWaiter).signal()
+		notify(first.Value.(*permitWaiter).wake)
 	}
 }
 
@@ -270,41 +312,48 @@ func (sem *semaphore) next(ctx context.Context, w *permitWaiter, requested int) 
 	sem.mu.Lock()
 	defer sem.mu.Unlock()
 	first := w.element == sem.waiters.Front()
-	if w.offer == noSlot && first {
-		w.offer = sem.nextUnconfirmed()
+	if first && w.offer == noSlot {
+		w.offer = sem.takeUnconfirmed()
 	}
-	if w.offer == noSlot {
-		notify(sem.demand)
-	}
-	if w.offer != noSlot || !first {
+	if w.offer != noSlot {
 		return w.offer, noSlot
 	}
-	if sem.stopPolling == nil {
-		ctx, sem.stopPolling = context.WithCancel(context.WithoutCancel(ctx))
-		sem.client.work.Go(func() { sem.poll(ctx) })
+	notify(sem.demand)
+	if !first {
+		return noSlot, noSlot
 	}
-	if requested != noSlot && requested == sem.target {
-		return noSlot, requested // a holder in this Client may be the grant of that request
+	if !sem.isPolling() {
+		sem.startPolling(ctx)
 	}
-	if sem.tokens != nil && (sem.target == noSlot || sem.ownHolder(sem.target) != nil) {
-		sem.target, sem.handoffs, sem.patience = noSlot, make([]int, sem.permits), 2
-		if others := sem.client.otherSlots(sem.key, sem.permits); len(others) > 0 {
-			sem.target = others[0]
-		}
-	}
-	return noSlot, sem.target
+	return noSlot, sem.chooseTarget(requested)
 }
 
-// nextUnconfirmed removes and returns a slot to confirm, or noSlot. The caller holds sem.mu.
-func (sem *semaphore) nextUnconfirmed() int {
-	for len(sem.unconfirmed) > 0 {
-		slot := sem.unconfirmed[0]
-		sem.unconfirmed = sem.unconfirmed[1:]
-		if !sem.client.queue.inUse(slotKey(sem.key, slot)) {
-			return slot
-		}
+// chooseTarget returns the slot that the first waiter should wait for, or noSlot. Requested is as for
+// next. The caller holds sem.mu.
+func (sem *semaphore) chooseTarget(requested int) int {
+	current := sem.target.slot
+	alreadyWaiting := current != noSlot && current == requested
+	if alreadyWaiting {
+		return current // a holder in this Client may be the grant of that very request
 	}
-	return noSlot
+	if !sem.target.polled() {
+		return noSlot // the first poll may find a free slot, which needs no wait
+	}
+	heldElsewhere := current != noSlot && sem.ownHolder(current) == nil
+	if heldElsewhere {
+		return current
+	}
+	chosen := noSlot
+	if candidates := sem.client.candidateSlots(sem.key, sem.permits); len(candidates) > 0 {
+		chosen = candidates[0]
+	}
+	sem.target.reset(chosen)
+	return chosen
+}
+
+// inUse reports whether this Client has requested a slot, or holds it and renews the lock.
+func (sem *semaphore) inUse(slot int) bool {
+	return sem.client.queue.inUse(slotKey(sem.key, slot))
 }
 
 // ownHolder returns the lock of this Client that holds a slot and is renewed, or nil.
@@ -316,11 +365,18 @@ func (sem *semaphore) ownHolder(slot int) *Lock {
 func (sem *semaphore) missed(w *permitWaiter, took time.Duration) {
 	sem.mu.Lock()
 	defer sem.mu.Unlock()
-	w.offer, sem.heldAt, sem.roundTrip = noSlot, time.Now(), took
-	if sem.stopPolling == nil {
-		sem.free = nil // a poll is quicker than more guesses
+	w.offer = noSlot
+	sem.foundHeld(took)
+	if !sem.isPolling() {
+		sem.free = nil // these are only guesses, and a poll is quicker than trying them
 	}
-	sem.offer()
+	sem.handOut()
+}
+
+// foundHeld records that a request took the given time and found a slot held. The caller holds sem.mu.
+func (sem *semaphore) foundHeld(took time.Duration) {
+	sem.heldAt = time.Now()
+	sem.roundTrip = took
 }
 
 // disperse gives every waiter a slot to try. It is used when the server hangs, so that they time out
@@ -329,28 +385,30 @@ func (sem *semaphore) disperse() {
 	sem.mu.Lock()
 	defer sem.mu.Unlock()
 	if time.Since(sem.dispersedAt) < pace.Silence {
-		return
+		return // the waiters of the last call are failing together
 	}
 	sem.dispersedAt = time.Now()
 	for e := sem.waiters.Front(); e != nil; e = e.Next() {
 		if w := e.Value.(*permitWaiter); w.offer == noSlot {
 			w.offer = rand.IntN(sem.permits)
-			w.signal()
+			notify(w.wake)
 		}
 	}
 }
 
-// explain adds the reason for the wait to the error of a wait that has ended.
+// explain adds the reason for the wait to the error of a wait that has ended: either the slots were
+// held, or the server did not reply.
 func (sem *semaphore) explain(err error) error {
 	if errors.Is(err, context.DeadlineExceeded) {
 		err = sem.client.outage.explain(err)
 	}
 	sem.mu.Lock()
 	defer sem.mu.Unlock()
-	switch {
-	case errors.Is(err, ErrUnavailable), errors.Is(err, ErrHeld), sem.heldAt.IsZero():
+	neverFoundHeld := sem.heldAt.IsZero()
+	if namesCause(err) || neverFoundHeld {
 		return err
-	case errors.Is(err, context.DeadlineExceeded) && time.Since(sem.heldAt) > sem.pollInterval()+2*pace.Silence:
+	}
+	if errors.Is(err, context.DeadlineExceeded) && sem.pollsAreOverdue() {
 		return unavailable(err)
 	}
 	return fmt.Errorf("%w: %w", err, &HeldError{Key: sem.key})

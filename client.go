@@ -14,32 +14,35 @@ import (
 // Client acquires locks from a [Locker], renews them, and cancels their contexts when they are lost.
 // It is safe for concurrent use. A program needs one Client for each lock server.
 type Client struct {
-	locker     Locker
-	owned      bool // Open created the Locker, so Close closes it
-	defaults   *settings
-	clock      clock.Clock
+	locker   Locker
+	owned    bool      // Open created the Locker, so Close closes it
+	defaults *settings // the options of New or Open
+	clock    clock.Clock
+	pingKey  string // see acquirePingKey
+
+	// These order and combine the calls, so that the server sees few requests for each key.
 	queue      queue      // goroutines that want the same key
 	leaders    queue      // calls of Lead for the same key
+	semaphores semaphores // goroutines that wait for a permit of the same key
 	scans      scans      // inspections shared by calls that try for a permit once
-	misses     misses     // and the slots that those calls found held
-	semaphores semaphores // goroutines that want a permit of the same key
-	unsettled  unsettled  // tickets that this Client may have used
-	outage     lastOutage
-	renewer    *renewer
-	cleanups   cleanups
-	pingKey    string // see acquirePingKey
+	misses     misses     // the slots that those calls found held
 
-	ctx     context.Context // Shutdown and Close cancel it, under mu, with ErrClosed
-	cancel  context.CancelCauseFunc
-	closing context.Context // only Close cancels it
-	halt    context.CancelFunc
-	closed  atomic.Bool   // Close has been called
-	done    chan struct{} // closed when it has finished
+	renewer   *renewer   // renews the held locks
+	cleanups  cleanups   // releases and withdrawals in the background
+	unsettled unsettled  // tickets that this Client may have used
+	outage    lastOutage // explains a wait that ends without a reply
+
+	ctx     context.Context         // done once the Client accepts no more calls
+	cancel  context.CancelCauseFunc // of ctx; Shutdown and Close call it, under mu, with ErrClosed
+	closing context.Context         // done once Close has begun
+	halt    context.CancelFunc      // of closing
+	closed  atomic.Bool             // Close has been called
+	done    chan struct{}           // closed when Close has finished
 
 	mu    sync.Mutex
 	locks map[*Lock]struct{} // locks that are held or not yet cleaned up
 	work  sync.WaitGroup     // what Close waits for: calls, locks and cleanups
-	jobs  sync.WaitGroup     // what only Shutdown waits for: Do and DoAll, with compensation
+	jobs  sync.WaitGroup     // what only Shutdown waits for: Do, DoAll and Lead, with compensation
 }
 
 // New returns a Client that uses l. The options become the defaults for its calls. Closing the
@@ -122,4 +125,5 @@ func (c *Client) drop(l *Lock) {
 	c.work.Done()
 }
 
+// backend returns the backend's name, for errors and events.
 func (c *Client) backend() string { return c.locker.Capabilities().Backend }

@@ -54,7 +54,8 @@ func (c *Client) DoAll(ctx context.Context, keys []string, work func(ctx context
 	return set.run(ctx, work)
 }
 
-// acquireAll acquires every key, or releases those it has and returns an error.
+// acquireAll acquires every key, or releases those it has and returns an error. It starts over if a
+// lock is lost before it has them all.
 func (c *Client) acquireAll(ctx context.Context, keys []string, s *settings) (*lockSet, error) {
 	wait := within(ctx, c.ctx, s.wait)
 	defer wait.end()
@@ -68,22 +69,29 @@ func (c *Client) acquireAll(ctx context.Context, keys []string, s *settings) (*l
 			return nil, err
 		}
 		if s.noWait || !pause(wait, restarts) {
-			err = fmt.Errorf("lost (%v) while acquiring the other keys", lost.Reason)
-			if lost.Reason == ReasonDisconnected || lost.Reason == ReasonExpired && !s.noHeartbeat {
-				err = unavailable(err)
-			}
-			return nil, c.waitError(wait, lost.Key, err)
+			return nil, c.waitError(wait, lost.Key, lostWhileAcquiring(lost, s))
 		}
 	}
+}
+
+// lostWhileAcquiring returns the error of a DoAll that lost a lock and cannot start over. It does not
+// match ErrLost, because the work has not run.
+func lostWhileAcquiring(lost *LostError, s *settings) error {
+	err := fmt.Errorf("lost (%v) while acquiring the other keys", lost.Reason)
+	renewalsFailed := lost.Reason == ReasonExpired && !s.noHeartbeat
+	if renewalsFailed || lost.Reason == ReasonDisconnected {
+		return unavailable(err)
+	}
+	return err
 }
 
 // lockSet holds the locks of one DoAll.
 type lockSet struct {
 	client   *Client
-	ctx      context.Context // the caller's, bound to every lock
-	deadline time.Time       // of the wait; zero for no limit
-	locks    []*Lock
-	cancels  []context.CancelFunc
+	ctx      context.Context      // the caller's, bound to every lock so far
+	deadline time.Time            // of the wait; zero for no limit
+	locks    []*Lock              // of the first len(locks) keys, in their order
+	cancels  []context.CancelFunc // undo the bindings of ctx
 }
 
 // acquire adds all keys. After an error, a loss or an observer's panic, it releases what it has.
@@ -94,26 +102,41 @@ func (set *lockSet) acquire(keys []string, s *settings) (lost *LostError, err er
 			set.end(func(_ int, l *Lock) { l.discard(set.ctx) })
 		}
 	}()
-	for err == nil && len(set.locks) < len(keys) {
-		err = set.acquireNext(keys[len(set.locks)], s)
-		if err == nil && len(set.locks) == 1 && len(keys) > 2 {
-			err = set.tryAll(keys[1:], s)
-		}
-	}
+	err = set.acquireInOrder(keys, s)
 	lost = set.lost()
 	complete = err == nil && lost == nil
 	return lost, err
 }
 
-// settings returns the settings for the next request.
+// acquireInOrder waits for the first key, tries the others at once, and then waits for each that is
+// still missing.
+func (set *lockSet) acquireInOrder(keys []string, s *settings) error {
+	if err := set.acquireNext(keys[0], s); err != nil {
+		return err
+	}
+	if others := keys[1:]; len(others) > 1 { // trying a single key first would save nothing
+		if err := set.tryAll(others, s); err != nil {
+			return err
+		}
+	}
+	for _, key := range keys[len(set.locks):] {
+		if err := set.acquireNext(key, s); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// settings returns the settings for the next request, which gets what is left of the wait.
 func (set *lockSet) settings(s settings) *settings {
 	s.idle = true
 	if !set.deadline.IsZero() {
-		s.wait = max(time.Until(set.deadline), time.Nanosecond)
+		s.wait = max(time.Until(set.deadline), time.Nanosecond) // zero would mean no limit
 	}
 	return &s
 }
 
+// acquireNext waits for one key and adds its lock.
 func (set *lockSet) acquireNext(key string, s *settings) error {
 	l, err := set.client.acquire(set.ctx, OpDoAll, key, set.settings(*s))
 	if err == nil {
@@ -122,29 +145,31 @@ func (set *lockSet) acquireNext(key string, s *settings) error {
 	return err
 }
 
+// add appends a lock, whose loss then cancels set.ctx.
 func (set *lockSet) add(l *Lock) {
 	ctx, cancel := l.Bind(set.ctx)
-	set.ctx, set.locks, set.cancels = ctx, append(set.locks, l), append(set.cancels, cancel)
+	set.ctx = ctx
+	set.locks = append(set.locks, l)
+	set.cancels = append(set.cancels, cancel)
 }
+
+// rivalReleaseDelay is how long a DoAll leaves another to release its surplus keys, besides the time
+// that the requests take. It allows for a rival that started a little later.
+const rivalReleaseDelay = 50 * time.Millisecond
 
 // tryAll requests keys concurrently without waiting. It adds those before the first that fails, and
 // releases the rest. It returns an error only if a second request for that key is pointless.
 func (set *lockSet) tryAll(keys []string, s *settings) error {
-	c, try, start := set.client, set.settings(*s), time.Now()
-	try.noWait = true
-	locks, errs := make([]*Lock, len(keys)), make([]error, len(keys))
-	concurrently(len(keys), func(i int) {
-		if err := c.admit(set.ctx, keys[i], s); err != nil {
-			errs[i] = &Error{Op: "acquire", Key: keys[i], Err: err}
-			return
-		}
-		defer c.work.Done()
-		locks[i], errs[i] = c.await(set.ctx, keys[i], try)
-	})
-	took, kept := time.Since(start), 0
-	for ; kept < len(keys) && errs[kept] == nil; kept++ {
+	start := time.Now()
+	locks, errs := set.requestAll(keys, s)
+	took := time.Since(start)
+
+	kept := 0
+	for kept < len(keys) && errs[kept] == nil {
 		set.add(locks[kept])
+		kept++
 	}
+	// Waiting for a key while holding later ones could deadlock with another DoAll.
 	surplus := slices.DeleteFunc(locks[kept:], func(l *Lock) bool { return l == nil })
 	concurrently(len(surplus), func(i int) { surplus[i].discard(set.ctx) })
 	for _, l := range locks[:kept] {
@@ -153,19 +178,51 @@ func (set *lockSet) tryAll(keys []string, s *settings) error {
 	if kept == len(keys) {
 		return nil
 	}
-	switch err := errs[kept]; {
-	case errors.Is(err, ErrHeld) && set.ctx.Err() == nil:
-		if s.noWait && kept > 0 {
-			// Another DoAll may have failed on a key of this one, and is about to release the held
-			// key. Without a pause, neither would run.
-			pace.Sleep(set.ctx, outageBackoff.Min+2*took)
-		}
-	case errors.Is(err, ErrUnavailable) && !s.noWait && time.Now().Before(set.deadline) && set.ctx.Err() == nil:
-	default:
-		c.observe(set.ctx, s, Event{Kind: EventAcquire, Op: OpDoAll, Key: keys[kept], Duration: took, Err: err})
+
+	err := errs[kept]
+	if !set.worthRepeating(err, s) {
+		set.client.observe(set.ctx, s, Event{Kind: EventAcquire, Op: OpDoAll, Key: keys[kept], Duration: took, Err: err})
 		return err
 	}
+	// Another DoAll may have failed on a key that this one has just kept, and is about to release the
+	// held key. If this call does not wait, then without a pause neither would run.
+	mayHaveCollided := errors.Is(err, ErrHeld) && kept > 0
+	if s.noWait && mayHaveCollided {
+		pace.Sleep(set.ctx, rivalReleaseDelay+2*took) // its acquires, then its releases
+	}
 	return nil
+}
+
+// requestAll tries each key once, all at the same time. The observer does not see the locks yet,
+// because some may be released again.
+func (set *lockSet) requestAll(keys []string, s *settings) ([]*Lock, []error) {
+	c := set.client
+	once := set.settings(*s)
+	once.noWait = true
+	locks := make([]*Lock, len(keys))
+	errs := make([]error, len(keys))
+	concurrently(len(keys), func(i int) {
+		if err := c.admit(set.ctx, keys[i], s); err != nil {
+			errs[i] = &Error{Op: "acquire", Key: keys[i], Err: err}
+			return
+		}
+		defer c.work.Done()
+		locks[i], errs[i] = c.await(set.ctx, keys[i], once)
+	})
+	return locks, errs
+}
+
+// worthRepeating reports whether a key that tryAll failed to get should be requested on its own.
+func (set *lockSet) worthRepeating(err error, s *settings) bool {
+	switch {
+	case set.ctx.Err() != nil:
+		return false
+	case errors.Is(err, ErrHeld):
+		return true
+	}
+	// As in Do, an outage is retried only within a wait that the caller has set.
+	waitRemains := !s.noWait && time.Now().Before(set.deadline)
+	return waitRemains && errors.Is(err, ErrUnavailable)
 }
 
 // concurrently calls f for 0 to n-1 and waits for the calls. If one panics, as an observer may, the
@@ -209,18 +266,7 @@ func (set *lockSet) end(release func(i int, l *Lock)) {
 func (set *lockSet) run(ctx context.Context, work func(context.Context, map[string]*Lock) error) (err error) {
 	err = errPanicked // unless work returns
 	defer func() {    // runs even if work panics
-		losses := make([]*LostError, len(set.locks))
-		set.end(func(i int, l *Lock) { losses[i] = l.finish(ctx, err) })
-		first := -1
-		for i, lost := range losses {
-			if lost != nil && (first < 0 || errors.Is(context.Cause(set.ctx), lost)) {
-				first = i
-			}
-		}
-		if first >= 0 {
-			lost := losses[first]
-			err = &DoError{Lost: lost, Work: err, Compensation: set.locks[first].compensate(ctx, lost, err, set.locks)}
-		}
+		err = set.finish(ctx, err)
 	}()
 	byKey := make(map[string]*Lock, len(set.locks))
 	now := set.client.clock.Now()
@@ -229,4 +275,29 @@ func (set *lockSet) run(ctx context.Context, work func(context.Context, map[stri
 		byKey[l.key] = l
 	}
 	return work(set.ctx, byKey)
+}
+
+// finish releases the locks after work that returned workErr, and returns the result of DoAll.
+func (set *lockSet) finish(ctx context.Context, workErr error) error {
+	losses := make([]*LostError, len(set.locks))
+	set.end(func(i int, l *Lock) { losses[i] = l.finish(ctx, workErr) })
+
+	// Report the loss that canceled the work. If none did, report the first in the order of the keys.
+	const none = -1
+	reported := none
+	for i, lost := range losses {
+		if lost == nil {
+			continue
+		}
+		canceledWork := errors.Is(context.Cause(set.ctx), lost)
+		if canceledWork || reported == none {
+			reported = i
+		}
+	}
+	if reported == none {
+		return workErr
+	}
+	lost := losses[reported]
+	compensationErr := set.locks[reported].compensate(ctx, lost, workErr, set.locks)
+	return &DoError{Lost: lost, Work: workErr, Compensation: compensationErr}
 }

@@ -10,9 +10,10 @@ type Guard struct {
 	newest map[string]*guarded
 }
 
+// guarded is the state of one key.
 type guarded struct {
-	mu    sync.Mutex
-	token uint64
+	mu    sync.Mutex // held during a write
+	token uint64     // the highest so far
 }
 
 // Do calls write and returns its result, unless the Guard has seen a higher token for key. In that

@@ -11,8 +11,12 @@ import (
 	"github.com/locker/locker/internal/pace"
 )
 
-// inspectTimeout limits one poll, so that a server that hangs is noticed.
-const inspectTimeout = 5 * time.Second
+const (
+	// inspectTimeout limits one poll, so that a server that hangs is noticed.
+	inspectTimeout = 5 * time.Second
+	// defaultWatchInterval shows a new leader promptly, at one request a second for each follower.
+	defaultWatchInterval = time.Second
+)
 
 // Inspect returns the current holder of key. Its Waiters include the goroutines that wait in this
 // Client, of which the server sees only the first. An invalid key is reported as free, because nobody
@@ -26,6 +30,7 @@ func (c *Client) Inspect(ctx context.Context, key string) (Holding, error) {
 	return c.addLocalWaiters(key, holding), nil
 }
 
+// inspectServer is like Inspect, but counts only the waiters that the server knows.
 func (c *Client) inspectServer(ctx context.Context, key string) (holding Holding, err error) {
 	err = administer(ctx, c, "inspect", key, func(ctx context.Context, backend Inspector) (err error) {
 		if checkKey(key) != nil {
@@ -43,10 +48,11 @@ func (c *Client) addLocalWaiters(key string, holding Holding) Holding {
 	queued, sent := c.queue.waiters(key)
 	campaigns, _ := c.leaders.waiters(key)
 	local := queued + campaigns + c.semaphores.waitersFor(key)
+	serverCounts := holding.Waiters >= 0
 	switch {
-	case holding.Waiters >= 0:
+	case serverCounts: // it has counted the requests that were sent
 		holding.Waiters += local
-	case local+sent > 0:
+	case local+sent > 0: // otherwise the number stays unknown
 		holding.Waiters = local + sent
 	}
 	return holding
@@ -62,35 +68,63 @@ func (c *Client) addLocalWaiters(key string, holding Holding) Holding {
 // ctx is done, the Client is closed, an argument is invalid, or the backend is not an [Inspector].
 func (c *Client) Watch(ctx context.Context, key string, every time.Duration) iter.Seq2[Holding, error] {
 	return func(yield func(Holding, error) bool) {
-		err := checkKey(key)
-		if _, ok := As[Inspector](c.locker); !ok {
-			err = errors.ErrUnsupported
-		} else if every < 0 {
-			err = fmt.Errorf("the interval %v is negative", every)
+		if err := c.checkWatch(key, every); err != nil {
+			yield(Holding{}, &Error{Op: "watch", Key: key, Err: err})
+			return
 		}
 		watch := within(ctx, c.ctx, 0)
 		defer watch.end()
-		var last *Holding
-		for ok := err == nil; ok; ok = pace.Sleep(watch, cmp.Or(every, time.Second)) {
-			now, err := c.poll(ctx, key)
+		interval := cmp.Or(every, defaultWatchInterval)
+		var last *Holding // nil at first and after an error
+		for {
+			current, err := c.inspectInTime(ctx, key)
+			if watch.Err() != nil {
+				break
+			}
 			switch {
-			case watch.Err() != nil:
 			case err != nil:
-				if last = nil; !yield(Holding{}, err) {
+				last = nil
+				if !yield(Holding{}, err) {
 					return
 				}
-			case last == nil || now.Readers != last.Readers || now.Readers <= 1 && now.Token != last.Token:
-				if last = &now; !yield(now, nil) {
+			case last == nil || holderChanged(*last, current):
+				last = &current
+				if !yield(current, nil) {
 					return
 				}
 			}
+			if !pace.Sleep(watch, interval) {
+				break
+			}
 		}
-		yield(Holding{}, &Error{Op: "watch", Key: key, Err: cmp.Or(err, ctx.Err(), ErrClosed)})
+		yield(Holding{}, &Error{Op: "watch", Key: key, Err: cmp.Or(ctx.Err(), ErrClosed)})
 	}
 }
 
-// poll is like Inspect, but reports an outage if the server does not reply in time.
-func (c *Client) poll(ctx context.Context, key string) (Holding, error) {
+// checkWatch returns the reason why a Watch cannot start, or nil.
+func (c *Client) checkWatch(key string, every time.Duration) error {
+	if _, ok := As[Inspector](c.locker); !ok {
+		return errors.ErrUnsupported
+	}
+	if every < 0 {
+		return fmt.Errorf("the interval %v is negative", every)
+	}
+	return checkKey(key)
+}
+
+// holderChanged reports whether Watch yields current after last.
+func holderChanged(last, current Holding) bool {
+	switch {
+	case current.Readers != last.Readers:
+		return true
+	case current.Readers > 1: // the token may be that of any reader
+		return false
+	}
+	return current.Token != last.Token
+}
+
+// inspectInTime is like Inspect, but reports an outage if the server does not reply in time.
+func (c *Client) inspectInTime(ctx context.Context, key string) (Holding, error) {
 	call := within(ctx, nil, inspectTimeout)
 	defer call.end()
 	holding, err := c.Inspect(call, key)
@@ -107,8 +141,11 @@ func (c *Client) List(ctx context.Context) iter.Seq2[Holding, error] {
 	return func(yield func(Holding, error) bool) {
 		err := administer(ctx, c, "list", "", func(ctx context.Context, backend Lister) error {
 			for holding, err := range backend.List(ctx) {
-				if err != nil || !yield(c.addLocalWaiters(holding.Key, holding), nil) {
+				if err != nil {
 					return err
+				}
+				if !yield(c.addLocalWaiters(holding.Key, holding), nil) {
+					return nil
 				}
 			}
 			return nil
@@ -153,8 +190,12 @@ func administer[T any](ctx context.Context, c *Client, op, key string, f func(co
 	call := within(ctx, c.ctx, 0)
 	defer call.end()
 	err := f(call, backend)
-	if err != nil && call.Err() != nil && context.Cause(call) == ErrClosed { //nolint:errorlint // the cause that Close sets
-		err = &Error{Op: op, Key: key, Err: ErrClosed}
+	if err == nil {
+		return nil
+	}
+	closed := call.Err() != nil && context.Cause(call) == ErrClosed //nolint:errorlint // the cause that Close sets
+	if closed {
+		return &Error{Op: op, Key: key, Err: ErrClosed}
 	}
 	return err
 }

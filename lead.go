@@ -25,16 +25,7 @@ const maxLeadErrors = 3
 func (c *Client) Lead(ctx context.Context, key string, fn func(ctx context.Context, lock *Lock) error, opts ...DoOption) error {
 	s, err := with(c.defaults, opts)
 	if err == nil {
-		err = s.validateKey(key)
-	}
-	if err == nil && fn == nil {
-		err = errors.New("the function is nil")
-	}
-	if err == nil && s.shared {
-		err = errors.New("WithShared cannot be combined with Lead: every reader would lead")
-	}
-	if err == nil && c.enclosing(ctx, key) != nil {
-		err = errNested
+		err = c.checkLead(ctx, key, fn, s)
 	}
 	if err == nil {
 		err = c.begin(&c.jobs)
@@ -45,10 +36,14 @@ func (c *Client) Lead(ctx context.Context, key string, fn func(ctx context.Conte
 	defer c.jobs.Done()
 
 	unlimited := *s
-	unlimited.wait, unlimited.noWait, unlimited.permits = 0, false, 0
+	unlimited.wait = 0
+	unlimited.noWait = false
+	unlimited.permits = 0
 	call := within(ctx, c.ctx, 0)
 	defer call.end()
 	err = c.campaign(call, key, fn, &unlimited)
+
+	// If ctx or the Client has stopped the campaign, the error must say which.
 	stopped := ctx.Err()
 	if stopped == nil {
 		stopped = context.Cause(c.ctx)
@@ -56,40 +51,66 @@ func (c *Client) Lead(ctx context.Context, key string, fn func(ctx context.Conte
 	if stopped == nil || errors.Is(err, stopped) {
 		return err
 	}
-	if err != nil && err != call.Err() { //nolint:errorlint // keeps everything but a bare ctx.Err()
+	saysMore := err != nil && err != call.Err() //nolint:errorlint // keeps everything but a bare ctx.Err()
+	if saysMore {
 		stopped = errors.Join(stopped, err)
 	}
 	return &Error{Op: "lead", Key: key, Err: stopped}
 }
 
+// checkLead returns the reason why a Lead cannot start, or nil.
+func (c *Client) checkLead(ctx context.Context, key string, fn func(context.Context, *Lock) error, s *settings) error {
+	if err := s.validateKey(key); err != nil {
+		return err
+	}
+	switch {
+	case fn == nil:
+		return errors.New("the function is nil")
+	case s.shared:
+		return errors.New("WithShared cannot be combined with Lead: every reader would lead")
+	case c.enclosing(ctx, key) != nil:
+		return errNested
+	}
+	return nil
+}
+
 // campaign runs terms until ctx is done, fn resigns, or an error persists.
 func (c *Client) campaign(ctx context.Context, key string, fn func(context.Context, *Lock) error, s *settings) error {
+	// A lost lock leaves c.queue while fn still runs. This turn keeps the Client's other campaigns
+	// out until fn has returned.
 	if _, err := c.leaders.take(ctx, key, false); err != nil {
 		return err
 	}
 	defer c.leaders.pass(key)
 
-	working := false // a campaign has won, or has waited for another leader
-	for retries, failures := 0, 0; ; retries++ {
+	configured := false // a campaign has won, or has waited for another leader
+	failures := 0       // errors before that, other than outages
+	for retries := 0; ; retries++ {
 		start := time.Now()
 		lock, err := c.acquire(ctx, OpLead, key, s)
+		waited := time.Since(start) > s.ttl // a misconfigured call would have failed sooner
 		switch {
 		case err == nil:
-			if err = lock.run(ctx, fn); !lock.wasLost() || ctx.Err() != nil {
+			err = lock.run(ctx, fn)
+			resigned := !lock.wasLost()
+			if resigned || ctx.Err() != nil {
 				return err
 			}
-			working = true
-			if time.Since(lock.acquired) > outageBackoff.Max {
+			configured = true
+			// Terms that are lost at once keep backing off. A longer one starts afresh.
+			lasted := time.Since(lock.acquired) > outageBackoff.Max
+			if lasted {
 				retries = 0
 			}
 		case ctx.Err() != nil:
 			return ctx.Err()
 		case errors.Is(err, ErrClosed):
 			return err
-		case time.Since(start) > s.ttl:
-			working = true
-		case !working && !errors.Is(err, ErrUnavailable):
-			if failures++; failures == maxLeadErrors {
+		case waited:
+			configured = true
+		case !configured && !errors.Is(err, ErrUnavailable):
+			failures++
+			if failures == maxLeadErrors {
 				return err
 			}
 		}

@@ -25,28 +25,39 @@ const maxReaderTurns = 16
 
 // line is the queue of one key.
 type line struct {
-	waiting list.List          // of *place
-	turns   int                // how many are taken
-	shared  bool               // readers have them
+	waiting list.List // of *place: the goroutines that have no turn yet
+
+	turns  int  // how many turns are taken
+	shared bool // if any are: readers have them, not a writer
+
 	holder  *Lock              // the lock that has kept its turn; nil until one is granted
 	others  map[*Lock]struct{} // the locks that gave up their turn when they were granted
-	writers int                // how many of those are exclusive
+	writers int                // how many of the others are exclusive
 }
 
+// place is one goroutine that waits in a line.
 type place struct {
 	called chan struct{} // closed when the wait is over
-	shared bool
-	turn   bool // the waiter received a turn; false after disperse
+	shared bool          // the waiter is a reader
+	turn   bool          // the waiter received a turn; false after disperse
 }
 
-// enter takes a turn if one is free.
-func (l *line) enter(shared bool) bool {
-	if l.turns > 0 && (!shared || !l.shared || l.turns == maxReaderTurns) {
-		return false
+// hasTurnFor reports whether a turn is free for a reader or a writer.
+func (l *line) hasTurnFor(shared bool) bool {
+	if l.turns == 0 {
+		return true
 	}
+	onlyReaders := shared && l.shared
+	return onlyReaders && l.turns < maxReaderTurns
+}
+
+// admits reports whether a new request can have a turn at once, without overtaking a waiter.
+func (l *line) admits(shared bool) bool { return l.waiting.Len() == 0 && l.hasTurnFor(shared) }
+
+// enter takes a turn, which must be free.
+func (l *line) enter(shared bool) {
 	l.turns++
 	l.shared = shared
-	return true
 }
 
 // findHolder returns a lock of this Client that holds the key and matches, or nil.
@@ -62,6 +73,7 @@ func (l *line) findHolder(match func(*Lock) bool) *Lock {
 	return nil
 }
 
+// anyLock matches every lock in findHolder and holderOf.
 func anyLock(*Lock) bool { return true }
 
 // take waits for a turn or until ctx is done. After disperse it returns false and no error, and the
@@ -69,7 +81,8 @@ func anyLock(*Lock) bool { return true }
 func (q *queue) take(ctx context.Context, key string, shared bool) (turn bool, err error) {
 	q.mu.Lock()
 	l := q.line(key)
-	if l.waiting.Len() == 0 && l.enter(shared) {
+	if l.admits(shared) {
+		l.enter(shared)
 		q.mu.Unlock()
 		return true, nil
 	}
@@ -103,11 +116,18 @@ func (q *queue) try(key string, shared bool) (taken bool, holder *Lock) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	l := q.line(key)
+	holder = l.findHolder((*Lock).isRenewed)
+	// A reader is excluded by a writer that holds the key, and by one that waits for its readers.
 	writerHasTurn := l.turns > 0 && !l.shared
-	if holder = l.findHolder((*Lock).isRenewed); holder != nil && (!shared || writerHasTurn) {
+	excluded := holder != nil && (!shared || writerHasTurn)
+	if excluded {
 		return false, holder
 	}
-	return l.waiting.Len() == 0 && l.enter(shared), nil
+	if !l.admits(shared) {
+		return false, nil
+	}
+	l.enter(shared)
+	return true, nil
 }
 
 // line returns the key's line, and creates it if necessary. The caller holds q.mu.
@@ -128,7 +148,8 @@ func (q *queue) hold(lock *Lock) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	l := q.lines[lock.Key()]
-	if !lock.Shared() && lock.isRenewed() {
+	keepsTurn := !lock.Shared() && lock.isRenewed()
+	if keepsTurn {
 		l.holder = lock
 		return
 	}
@@ -150,7 +171,8 @@ func (q *queue) leave(lock *Lock) {
 	l := q.lines[lock.Key()]
 	switch {
 	case l.holder == lock:
-		l.holder, l.turns = nil, 0
+		l.holder = nil
+		l.turns = 0 // it had the only turn
 	case !lock.Shared():
 		l.writers--
 	}
@@ -173,12 +195,17 @@ func (q *queue) revokedBy(lock *Lock) (revoked []*Lock) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	l, ok := q.lines[lock.Key()]
-	if !ok || lock.Shared() && l.writers == 0 {
+	if !ok {
 		return nil
+	}
+	onlyReaders := lock.Shared() && l.writers == 0
+	if onlyReaders {
+		return nil // without visiting each of them
 	}
 	for other := range l.others {
 		conflicts := !lock.Shared() || !other.Shared()
-		if conflicts && !other.isRenewed() && other.Token() < lock.Token() {
+		earlier := other.Token() < lock.Token()
+		if conflicts && earlier && !other.isRenewed() {
 			revoked = append(revoked, other)
 		}
 	}
@@ -190,7 +217,10 @@ func (q *queue) inUse(key string) bool {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	l, ok := q.lines[key]
-	return ok && (l.turns > 0 || l.findHolder((*Lock).isRenewed) != nil)
+	if !ok {
+		return false
+	}
+	return l.turns > 0 || l.findHolder((*Lock).isRenewed) != nil
 }
 
 // waiters returns how many goroutines wait for a turn, and how many have one and await the server.
@@ -223,7 +253,8 @@ func (q *queue) disperse(key string) {
 	defer q.mu.Unlock()
 	l := q.lines[key]
 	for l.waiting.Len() > 0 {
-		close(l.waiting.Remove(l.waiting.Front()).(*place).called)
+		p := l.waiting.Remove(l.waiting.Front()).(*place)
+		close(p.called)
 	}
 	l.turns--
 	q.advance(key, l)
@@ -231,12 +262,19 @@ func (q *queue) disperse(key string) {
 
 // advance hands out the free turns, and forgets a line that is unused. The caller holds q.mu.
 func (q *queue) advance(key string, l *line) {
-	for first := l.waiting.Front(); first != nil && l.enter(first.Value.(*place).shared); first = l.waiting.Front() {
-		p := l.waiting.Remove(first).(*place)
+	for l.waiting.Len() > 0 {
+		first := l.waiting.Front()
+		p := first.Value.(*place)
+		if !l.hasTurnFor(p.shared) {
+			break
+		}
+		l.waiting.Remove(first)
+		l.enter(p.shared)
 		p.turn = true
 		close(p.called)
 	}
-	if l.turns == 0 && len(l.others) == 0 {
+	unused := l.turns == 0 && len(l.others) == 0
+	if unused {
 		delete(q.lines, key)
 	}
 }

@@ -9,6 +9,9 @@ import (
 // MaxRecordSize is the most bytes that the value of a [Record] can have.
 const MaxRecordSize = 64 << 10
 
+// maxExactInteger is the limit up to which a float64, and so Lua and JSON, holds every integer.
+const maxExactInteger = 1 << 53
+
 // Record is a small durable value that belongs to a key and is fenced by the key's tokens. Package
 // job keeps the history and the checkpoint of a job in one. Fields may be added.
 type Record struct {
@@ -24,9 +27,9 @@ type Record struct {
 // Validate returns an error if r cannot be stored. A [RecordStore] calls it before it sends a request.
 func (r Record) Validate() error {
 	switch {
-	case r.Token == 0 || r.Token > 1<<53:
+	case r.Token == 0 || r.Token > maxExactInteger:
 		return fmt.Errorf("invalid token %d", r.Token)
-	case r.Seq > 1<<53:
+	case r.Seq > maxExactInteger:
 		return errors.New("the sequence number exceeds 2^53")
 	case len(r.Value) > MaxRecordSize:
 		return fmt.Errorf("the record has %d bytes: the limit is %d", len(r.Value), MaxRecordSize)

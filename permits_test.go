@@ -202,6 +202,19 @@ func TestBatchInspectorReadsAllSlotsAtOnce(t *testing.T) {
 	}
 }
 
+func TestSampleSparesMostInspections(t *testing.T) {
+	bubble(t, func(t *testing.T) {
+		s, _, held := fullSemaphore(t, 64)
+		for _, l := range held[7:] { // too few stay held to fill the sample
+			matches(t, l.Release(t.Context()), nil)
+		}
+		c := newClient(t, trusted{inspectable{s}}, locker.WithPermits(64))
+		s.on("acquire", first(answers(locker.ErrHeld)))
+		acquire(t, c, locker.WithNoWait())
+		equal(t, "inspections", len(s.seen("inspect")), 8)
+	})
+}
+
 // A type that embeds a backend may have its own Inspect, which a batch would bypass.
 func TestEmbeddedBatchInspectorIsNotUsed(t *testing.T) {
 	bubble(t, func(t *testing.T) {

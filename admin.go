@@ -7,23 +7,6 @@ import (
 	"time"
 )
 
-// As returns the first Locker of type T among l and the Lockers that it wraps, and reports whether
-// it found one. T is usually [Inspector], [Lister], [Breaker], [Reviewer] or a backend's own type.
-func As[T any](l Locker) (T, bool) {
-	for l != nil {
-		if t, ok := l.(T); ok {
-			return t, true
-		}
-		w, ok := l.(interface{ Unwrap() Locker })
-		if !ok {
-			break
-		}
-		l = w.Unwrap()
-	}
-	var none T
-	return none, false
-}
-
 // Holding describes the current holder of a key. Token is zero if the key is free. If readers hold
 // the key, it describes one of them. Fields may be added.
 type Holding struct {

@@ -47,6 +47,10 @@ type Client struct {
 
 // New returns a Client that uses l. The options become the defaults for its calls. Closing the
 // Client does not close l.
+//
+// If l wraps a backend, the Client may lose some of that backend's features; see [Wrapping a backend].
+//
+// [Wrapping a backend]: https://github.com/locker/locker/blob/main/docs/writing-a-backend.md#wrapping-a-backend
 func New(l Locker, opts ...Option) (*Client, error) {
 	if l == nil {
 		return nil, &Error{Op: "open", Err: errors.New("the Locker is nil")}
@@ -76,6 +80,7 @@ func New(l Locker, opts ...Option) (*Client, error) {
 	c.cleanups = cleanups{work: &c.work, queues: make(map[cleanupClass]*cleanupQueue)}
 	c.ctx, c.cancel = context.WithCancelCause(context.Background())
 	c.closing, c.halt = context.WithCancel(context.Background())
+	c.logLostBatches()
 	return c, nil
 }
 

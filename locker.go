@@ -99,6 +99,9 @@ import (
 // A Locker that wraps another without changing keys or leases SHOULD have an Unwrap() Locker
 // method, so that [As] can find optional interfaces such as [Inspector], [Lister] and [Breaker]. A
 // wrapper that changes keys MUST NOT have that method, and implements those interfaces itself.
+// Unwrap does not pass on a [BatchExtender] or a [Refuser]; see [Wrapping a backend].
+//
+// [Wrapping a backend]: https://github.com/locker/locker/blob/main/docs/writing-a-backend.md#wrapping-a-backend
 type Locker interface {
 	// Acquire waits until req.Key is granted to req.ID, ctx is done, or the backend fails. With
 	// req.NoWait it makes one attempt, and returns ErrHeld, preferably as a *HeldError, if the key

@@ -126,23 +126,6 @@ func (c *Client) inspectSlots(ctx context.Context, key string, slots []int) []sl
 	return states
 }
 
-// doubtsInspector reports whether Inspect may read other keys than Acquire locks; see [Inspector].
-func (c *Client) doubtsInspector() bool {
-	inspector, ok := As[Inspector](c.locker)
-	if !ok {
-		return false
-	}
-	own, ok := inspector.(interface{ InspectsFor(Inspector) bool })
-	return !ok || !own.InspectsFor(inspector)
-}
-
-// inspectsInBatches reports whether readTokens takes one request.
-func (c *Client) inspectsInBatches() bool {
-	inspector, _ := As[Inspector](c.locker)
-	batches, ok := As[BatchInspector](c.locker)
-	return ok && batches.InspectsFor(inspector)
-}
-
 // readTokens is like inspectSlots for a caller that needs only the tokens, which a BatchInspector
 // returns in one request.
 func (c *Client) readTokens(ctx context.Context, key string, slots []int) []slotState {

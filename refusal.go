@@ -12,9 +12,3 @@ type Refuser interface {
 	// only the last error.
 	RefusesFor(l Locker) bool
 }
-
-// refuses reports whether ErrRefused from l means that there is nothing to withdraw.
-func refuses(l Locker) bool {
-	r, ok := l.(Refuser)
-	return ok && r.RefusesFor(l)
-}

@@ -23,11 +23,3 @@ type Transferer interface {
 	// new lease. The caller need not release from.
 	Transfer(ctx context.Context, from Lease, to Request) (Lease, error)
 }
-
-// transferer returns the Client's Transferer, or nil.
-func (c *Client) transferer() Transferer {
-	if t, ok := As[Transferer](c.locker); ok && t.TransfersFor(t) {
-		return t
-	}
-	return nil
-}

@@ -18,8 +18,8 @@ type Holding struct {
 	Readers         int           // number of readers that hold the key; 0 if the lock is exclusive
 }
 
-// Inspector is an optional interface for a [Locker] that can report who holds a key.
-// [Client.Inspect] uses it.
+// Inspector is for backend authors. It is an optional interface for a [Locker] that can report who
+// holds a key. [Client.Inspect] uses it.
 //
 // Client also uses it to look for a free permit. But a type that embeds a backend and changes its
 // keys inherits an Inspect that reads the wrong ones. So Client tries every slot before it refuses a
@@ -30,7 +30,8 @@ type Inspector interface {
 	Inspect(ctx context.Context, key string) (Holding, error)
 }
 
-// Lister is an optional interface for a [Locker] that can list held keys. Find it with [As].
+// Lister is for backend authors. It is an optional interface for a [Locker] that can list held keys.
+// [Client.List] uses it.
 type Lister interface {
 	// List yields, at least once and in no particular order, every key that is held throughout the
 	// iteration. It may also yield keys that are acquired or released meanwhile. It stops after an
@@ -38,7 +39,8 @@ type Lister interface {
 	List(ctx context.Context) iter.Seq2[Holding, error]
 }
 
-// Breaker is an optional interface for a [Locker] that can revoke a lock. Find it with [As].
+// Breaker is for backend authors. It is an optional interface for a [Locker] that can revoke a lock.
+// [Client.Break] uses it.
 type Breaker interface {
 	// Break frees held.Key if the grant with held.Token still holds it, and returns ErrLost
 	// otherwise. The holder learns of the loss at once with Capabilities.ReportsLoss, and otherwise
@@ -47,7 +49,7 @@ type Breaker interface {
 }
 
 // Reviewer is an optional interface for a [Locker] that can examine its server's configuration.
-// Find it with [As].
+// Backends implement it, and a program finds it with [As].
 type Reviewer interface {
 	// Review reports on the server settings that affect locks. It changes none of them.
 	// A setting that the server does not reveal is a finding, not an error.

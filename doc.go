@@ -21,13 +21,37 @@
 // wait, and [WithNoWait] tries once. Use [Client.Acquire] for a lock that outlives one function.
 // Locks are not reentrant.
 //
-// [Client.Lead] elects a leader, and [Client.Watch] follows it. [Client.DoAll] locks several keys,
-// [WithShared] lets readers hold a key together, and [WithPermits] makes a key a semaphore.
-// [Lock.Detach] and [Client.Attach] hand a lock to another process.
+// # API for applications
 //
-// Services can use [Client.Ping] for readiness, [WithObserver] for metrics, and
-// [Client.Shutdown] to let running work finish. Package [github.com/locker/locker/job] lets the
-// next holder recover and resume unfinished work, and runs work once per period.
+// Most programs need only [Client], [Lock] and the [Option] values, whose names start with With.
+//
+//   - One lock: [Client.Do], or [Client.Acquire] and [Lock.Release].
+//   - Several keys: [Client.DoAll].
+//   - Readers and writers: [WithShared].
+//   - A semaphore: [WithPermits].
+//   - Leader election: [Client.Lead] elects a leader, and [Client.Watch] follows it.
+//   - Handing a lock to another process: [Lock.Detach] and [Client.Attach].
+//   - Administration: [Client.Inspect], [Client.List] and [Client.Break].
+//   - Services: [Client.Ping] for readiness, [WithObserver] for metrics, and [Client.Shutdown] to
+//     let running work finish.
+//   - Jobs: package [github.com/locker/locker/job] lets the next holder recover and resume
+//     unfinished work, and runs work once per period.
+//
+// # API for backend authors
+//
+// Applications can skip the following, and every rule that is written with MUST or SHOULD.
+//
+//   - The contract: [Locker], with [Request] and [Lease]. A backend declares its guarantees in
+//     [Capabilities].
+//   - Optional features: [Inspector], [Lister], [Breaker], [Reviewer], [Transferer], [RecordStore]
+//     and [TxRecordStore].
+//   - Optional ways to reduce or limit load: [BatchExtender], [BatchInspector], [Sharder] and
+//     [Refuser].
+//   - URL schemes: [Register] and [Config].
+//   - Wrappers: [OpenLocker] and [As]; see [Wrapping a backend].
+//
+// To add a backend, implement Locker, or give [github.com/locker/locker/casbackend] a store
+// with compare-and-swap. Test it with [github.com/locker/locker/conformance].
 //
 // # Backends
 //
@@ -47,9 +71,6 @@
 // To use an existing driver client, call the backend's constructor and pass the result to [New].
 // Backends differ in fairness and in the faults that they survive; see [Capabilities] and the
 // [guarantees] page.
-//
-// To add a backend, implement [Locker], or give [github.com/locker/locker/casbackend] a store
-// with compare-and-swap. Test it with [github.com/locker/locker/conformance].
 //
 // # Lock lifetime
 //
@@ -97,4 +118,5 @@
 // faults, to exercise the code that handles a loss.
 //
 // [guarantees]: https://github.com/locker/locker/blob/main/docs/guarantees.md
+// [Wrapping a backend]: https://github.com/locker/locker/blob/main/docs/writing-a-backend.md#wrapping-a-backend
 package locker

@@ -14,7 +14,7 @@ var (
 	// ErrUnavailable means that the server could not be reached or cannot serve requests for now,
 	// as during a restart or a failover. The same call may succeed later.
 	ErrUnavailable = errors.New("locker: server unavailable")
-	// ErrRefused is for backends. It means that a request was never sent, or that the server
+	// ErrRefused is for backend authors. It means that a request was never sent, or that the server
 	// rejected it; see [Refuser]. Programs should not test for it, because a Client's error can
 	// combine several calls.
 	ErrRefused = errors.New("locker: request refused")

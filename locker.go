@@ -9,9 +9,9 @@ import (
 	"unicode/utf8"
 )
 
-// Locker is the interface that a backend implements. It grants leases on named locks. [Client] adds
-// renewal, deadlines and cancellation on top of it, so applications use a Client and do not call
-// these methods.
+// Locker is for backend authors. It is the interface that a backend implements, and grants leases on
+// named locks. [Client] adds renewal, deadlines and cancellation on top of it, so applications use a
+// Client and do not call these methods.
 //
 // A Locker MUST be safe for concurrent use. Package conformance tests the rules below against a
 // running server while it injects faults. Passing is evidence, not proof: the suite tries a limited
@@ -175,8 +175,8 @@ type Locker interface {
 	Close() error
 }
 
-// Request is a request for one lease. Fields may be added; their zero values will keep the current
-// behavior.
+// Request is for backend authors. It is a request to a [Locker] for one lease. Fields may be added;
+// their zero values will keep the current behavior.
 type Request struct {
 	// Key names the lock. It is 1 to [MaxKeyLength] bytes of UTF-8 without NUL. Keys that differ in
 	// any byte are different locks.
@@ -211,7 +211,8 @@ type Request struct {
 	Lost func(Reason)
 }
 
-// Lease is one grant of a lock. Fields may be added, so do not compare leases with ==.
+// Lease is for backend authors. It is one grant of a lock, which applications see as a [Lock].
+// Fields may be added, so do not compare leases with ==.
 type Lease struct {
 	Key, ID, Holder string
 	// Token is the fencing token. It is greater than that of every earlier grant of Key, unless both

@@ -17,7 +17,8 @@ import (
 	"github.com/locker/locker/internal/lockurl"
 )
 
-// Config is passed to the function that opens a backend. See [Register].
+// Config is for backend authors, and for programs that call [OpenLocker]. It is passed to the
+// function that opens a backend; see [Register].
 type Config struct {
 	// URL is the parsed URL. Its Host may be a list, such as "h1:2379,[::1]:2379".
 	URL *url.URL
@@ -43,8 +44,8 @@ var openers = struct {
 // means that a new backend cannot forget to yield its schemes.
 var builtinFunc = regexp.MustCompile(`^` + regexp.QuoteMeta(reflect.TypeFor[Config]().PkgPath()) + `/\w+backend[./]`)
 
-// Register makes a backend available to [Open] under a URL scheme. Backends call it from an init
-// function, so a program selects them by import.
+// Register is for backend authors. It makes a backend available to [Open] under a URL scheme.
+// Backends call it from an init function, so a program selects them by import.
 //
 // A scheme starts with a lower-case letter, followed by lower-case letters, digits, "+", "-" or ".".
 // Register panics if the scheme is invalid or already registered, or if open is nil.

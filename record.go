@@ -12,8 +12,9 @@ const MaxRecordSize = 64 << 10
 // maxExactInteger is the limit up to which a float64, and so Lua and JSON, holds every integer.
 const maxExactInteger = 1 << 53
 
-// Record is a small durable value that belongs to a key and is fenced by the key's tokens. Package
-// job keeps the history and the checkpoint of a job in one. Fields may be added.
+// Record is for backend authors. It is a small durable value that belongs to a key and is fenced by
+// the key's tokens. Package job keeps the history and the checkpoint of a job in one. Fields may be
+// added.
 type Record struct {
 	Key   string
 	Value []byte // any bytes; empty until the first write
@@ -37,9 +38,10 @@ func (r Record) Validate() error {
 	return checkKey(r.Key)
 }
 
-// RecordStore is an optional interface for a [Locker] that can keep one [Record] for each key. Find it
-// with [As]. If the server's topology cannot keep records, the methods return an error matching
-// [errors.ErrUnsupported]. Contexts and errors follow the rules of Locker.
+// RecordStore is for backend authors. It is an optional interface for a [Locker] that can keep one
+// [Record] for each key. Package job uses it, and finds it with [As]. If the server's topology
+// cannot keep records, the methods return an error matching [errors.ErrUnsupported]. Contexts and
+// errors follow the rules of Locker.
 //
 // Each call MUST be atomic, and MUST see every call that succeeded before it began. A record MUST
 // NOT expire, and MUST NOT affect or be affected by any lock: the tokens may come from another
@@ -67,8 +69,8 @@ type RecordStore interface {
 // changed. The InTx functions of packages sqlbackend and pgbackend return one.
 type Tx func(ctx context.Context, query string, args ...any) (rows int64, err error)
 
-// TxRecordStore is a [RecordStore] in an SQL database, where a write can commit together with the
-// caller's data.
+// TxRecordStore is for backend authors. It is a [RecordStore] in an SQL database, where a write can
+// commit together with the caller's data.
 type TxRecordStore interface {
 	RecordStore
 

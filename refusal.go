@@ -1,8 +1,8 @@
 package locker
 
-// Refuser is an optional interface for a [Locker] that knows when a failed Acquire has left nothing
-// behind. [Client] does not withdraw such a request, which spares a server that is already in trouble.
-// It does not follow Unwrap to find a Refuser.
+// Refuser is for backend authors. It is an optional interface for a [Locker] that knows when a
+// failed Acquire has left nothing behind. [Client] does not withdraw such a request, which spares a
+// server that is already in trouble. It does not follow Unwrap to find a Refuser.
 //
 // The error of a Refuser's Acquire SHOULD match [ErrRefused] if nothing that the call sent has taken
 // or can still take effect, and MUST NOT match it otherwise.

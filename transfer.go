@@ -2,8 +2,8 @@ package locker
 
 import "context"
 
-// Transferer is an optional interface for a [Locker] that can give a held lease to another request.
-// Backends implement it, and [Lock.Detach] and [Client.Attach] use it.
+// Transferer is for backend authors. It is an optional interface for a [Locker] that can give a held
+// lease to another request. [Lock.Detach] and [Client.Attach] use it.
 type Transferer interface {
 	// TransfersFor reports whether Transfer can be used beside the Acquire of t. It MUST be false
 	// unless t is the receiver: a type that embeds the backend may change the keys.

@@ -1,7 +1,9 @@
 package checks
 
 import (
+	"strconv"
 	"testing"
+	"time"
 
 	"github.com/anishathalye/porcupine"
 )
@@ -57,6 +59,12 @@ func TestLockModel(t *testing.T) {
 		{"released when another holds it", []operation{grant("a", 0, 1, 1), grant("b", 110, 111, 2), release("a", 112, 113)}, false},
 		{"a release that says lost", []operation{grant("a", 0, 1, 1), grant("b", 110, 111, 2), lost(release("a", 112, 113)), held("c", 114, 115)}, true},
 
+		{"held by a try that is still queued", []operation{grant("a", 0, 1, 1), held("b", 2, 9), release("a", 3, 4), held("c", 5, 6)}, true},
+		{"held after that try has returned", []operation{grant("a", 0, 1, 1), held("b", 2, 4), release("a", 3, 4), held("c", 5, 6)}, false},
+
+		{"a reader refused by a writer's try", []operation{read("a", 0, 1, 1), held("b", 2, 5), shared(held("c", 3, 4))}, true},
+		{"a reader refused after a writer's try", []operation{read("a", 0, 1, 1), held("b", 2, 3), shared(held("c", 4, 5))}, false},
+		{"a reader refused by a reader's try", []operation{read("a", 0, 5, 1), shared(held("b", 2, 3))}, false},
 		{"two readers", []operation{read("a", 0, 1, 2), read("b", 2, 3, 1), held("c", 4, 5)}, true},
 		{"two readers with one token", []operation{read("a", 0, 1, 1), read("b", 2, 3, 1)}, false},
 		{"a reader refused by a reader", []operation{read("a", 0, 1, 1), shared(held("b", 2, 3))}, false},
@@ -73,8 +81,30 @@ func TestLockModel(t *testing.T) {
 		for i, op := range c.history {
 			history = append(history, porcupine.Operation{ClientId: i, Input: op, Call: op.call, Return: op.over})
 		}
+		markContended(history)
 		if got := porcupine.CheckOperations(lockModel, history); got != c.legal {
 			t.Errorf("%s: legal is %t, want %t\n%v", c.name, got, c.legal, c.history)
 		}
 	}
+}
+
+func TestIllegalHistoryShowsTheOffendingCall(t *testing.T) {
+	t.Parallel()
+	s := newTestSuite(t, faultyLocker{}.harness(t))
+	r := s.once(t.Context(), check{run: func(t *trial) {
+		const second = int64(time.Second)
+		h := &historian{t: t}
+		add := func(client int, op operation) {
+			op.key, op.known, op.over = "k", true, op.call+second/10
+			h.ops = append(h.ops, porcupine.Operation{ClientId: client, Input: op, Call: op.call, Return: op.over})
+		}
+		for i := range int64(30) {
+			id := strconv.FormatInt(i, 10)
+			add(0, operation{do: "acquire", id: id, call: 3 * i * second, token: uint64(i + 1), until: never})
+			add(0, operation{do: "release", id: id, call: (3*i + 1) * second})
+		}
+		add(1, operation{do: "acquire", id: "wrong", call: 29 * second, held: true})
+		h.judge()
+	}})
+	saw(t, r, Failed, "28.000s to 28.100s  client 1: release 9: ok\n\t  29.000s to 29.100s  client 2: acquire wrong: held")
 }

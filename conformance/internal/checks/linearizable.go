@@ -25,6 +25,7 @@ type operation struct {
 	call, over int64 // over is never while the call may still take effect
 	known      bool  // the outcome is known
 	held, lost bool  // it returned ErrHeld or ErrLost
+	contended  bool  // it overlaps a conflicting Acquire, which may have been queued meanwhile
 	token      uint64
 	until      int64 // Start + TTL of the returned lease, on the fastest allowed clock
 	ttl        int64 // the requested TTL, on that clock
@@ -66,6 +67,7 @@ func (s lockState) step(op operation) (lockState, bool) {
 		if mine {
 			s.renew(i, s.now+op.ttl)
 		}
+	case op.held && op.contended:
 	case op.held:
 		// Readers that may all have expired can hide a writer whose outcome is unknown.
 		valid := slices.ContainsFunc(s.holders, func(l modelLease) bool { return l.until > op.over })
@@ -225,6 +227,22 @@ func (h *historian) note(client int, op operation, err error) operation {
 	return op
 }
 
+// markContended marks the refusals that a queue can explain. A backend may queue even a single try
+// until its Acquire returns or is withdrawn, and ErrHeld is correct for a key that has a waiter.
+func markContended(history []porcupine.Operation) {
+	for i := range history {
+		refused := history[i].Input.(operation)
+		refused.contended = refused.held && slices.ContainsFunc(history, func(other porcupine.Operation) bool {
+			op := other.Input.(operation)
+			rival := op.do == "acquire" && op.key == refused.key && op.id != refused.id
+			conflicts := !op.shared || !refused.shared
+			overlaps := op.call <= refused.over && refused.call <= op.over
+			return rival && conflicts && overlaps
+		})
+		history[i].Input = refused
+	}
+}
+
 // settled records that a request was released or withdrawn, so that its calls with an unknown
 // outcome can no longer take effect.
 func (h *historian) settled(id string) {
@@ -296,6 +314,7 @@ func (h *historian) judge() bool {
 	if least := 6; grants < least {
 		t.record(Skipped, "not exercised: a history of %d operations has only %d grants, want at least %d", len(h.ops), grants, least)
 	}
+	markContended(h.ops)
 	result, info := porcupine.CheckOperationsVerbose(lockModel, h.ops, 20*t.slack)
 	if result == porcupine.Illegal {
 		path := t.artifact("history.html")
@@ -307,7 +326,7 @@ func (h *historian) judge() bool {
 		if class.Safety() {
 			t.Errorf(class, "a grant of %q conflicts with the previous one", key)
 		}
-		t.Errorf(class, "a history of %d operations is not linearizable; see %s", len(h.ops), path)
+		t.Errorf(class, "a history of %d operations is not linearizable; see %s%s", len(h.ops), path, h.offender())
 	}
 	return result != porcupine.Unknown
 }

@@ -21,6 +21,7 @@ func writerGivesUp(t *trial, key string) {
 	before := t.beforeWait(observer, key, writer, net)
 	t.spawn(func() { _, err := writer.Acquire(ctx, req); result <- err })
 	t.waiting(observer, key, 1, before)
+	t.stopsReaders(observer, key)
 	for _, l := range []locker.Locker{first, second, writer} {
 		t.refusesReaders(l, key, "a writer waits for it")
 	}
@@ -38,6 +39,22 @@ func writerGivesUp(t *trial, key string) {
 	t.release(writer, locker.Lease{Key: key, ID: req.ID})
 	const what = "a waiting reader joins the others after the writer gave up"
 	t.leave(reader{first, t.granted(own, what)}, reader{second, t.granted(other, what)}, t.read(writer, key), holder)
+}
+
+// stopsReaders waits until a reader is refused, if the backend cannot count waiters. A silent writer
+// may only be slow, but a refusal shows that it has queued.
+func (t *trial) stopsReaders(observer locker.Locker, key string) {
+	if t.inspect(observer, key).Waiters >= 0 {
+		return
+	}
+	t.eventually(t.TTL+t.slack, "a waiting writer stops new readers", func() bool {
+		lease, held := t.try(observer, key, asReader, ttl(t.long))
+		if !held {
+			t.release(observer, lease)
+			t.pass(t.TTL / 20) // so that these readers do not keep the writer's request from landing
+		}
+		return held
+	})
 }
 
 func writerDies(t *trial, key string) {

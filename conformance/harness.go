@@ -18,7 +18,9 @@ type Harness struct {
 	// a backend that has no network. Closing the Locker must close every connection that Open made.
 	Open func(ctx context.Context, net *Network) (locker.Locker, error)
 	// TTL is the shortest TTL that the backend enforces precisely. The default is 2 s. It is rounded
-	// up to the backend's MinTTL and Granularity. The duration of the suite grows with it.
+	// up to the backend's MinTTL and Granularity. The duration of the suite grows with it. Some
+	// checks use a TTL of a minute or more, or the backend's longest. That must be at least 15 s and
+	// five times TTL, or else a minute.
 	TTL time.Duration
 	// AtOnce is the number of checks that run concurrently. The default is 16. A lower value takes
 	// longer but needs fewer connections, because each check opens several Lockers. If it is set,
@@ -48,8 +50,10 @@ type Harness struct {
 	// Artifacts is an existing directory in which a failed check may write a file, such as a diagram
 	// of a history. The default is the system's temporary directory.
 	Artifacts string
-	// Soak is how long to watch unrenewed leases, to find a server that drops old records by itself.
-	// By default they are watched for as long as the other checks run, and at least 15 s.
+	// Soak is how long to watch unrenewed leases and an unused key, to find a server that shortens a
+	// TTL or drops old records by itself. It should exceed the longest TTL in use, and the time after
+	// which the server removes an unused key. By default they are watched for as long as the concurrent
+	// checks run, and at least 15 s.
 	Soak time.Duration
 	// Records enables the checks of [locker.RecordStore]. They delete the records that they write,
 	// but may make the backend create its table for them.

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/locker/locker"
+	"github.com/locker/locker/conformance/internal/faultnet"
 	"github.com/locker/locker/membackend"
 )
 
@@ -24,6 +25,7 @@ const (
 	refusesARepeat       transferBug = "a repeated transfer is refused"
 	releasesByToken      transferBug = "the former holder can release"
 	transfersForAnyone   transferBug = "transfers for anyone"
+	errorMeansNotMoved   transferBug = "a lost reply is reported as a lost lease"
 )
 
 var plantedTransferBugs = []struct {
@@ -37,6 +39,7 @@ var plantedTransferBugs = []struct {
 	{keepsTheTTL, "transfer-expiry"},
 	{revivesALease, "transfer-expiry"},
 	{refusesARepeat, "transfer-faults"},
+	{errorMeansNotMoved, "transfer-faults"},
 	{releasesByToken, "transfer"},
 	{releasesByToken, "transfer-faults"},
 	{transfersForAnyone, "transfer"},
@@ -87,13 +90,30 @@ func (b *badTransfers) Release(ctx context.Context, lease locker.Lease) error {
 	return b.Backend.Release(ctx, lease)
 }
 
+// losesOnError returns ErrLost for every Transfer that fails.
+type losesOnError struct{ locker.Locker }
+
+func (l *losesOnError) TransfersFor(t locker.Transferer) bool { return t == l }
+
+func (l *losesOnError) Transfer(ctx context.Context, from locker.Lease, to locker.Request) (locker.Lease, error) {
+	lease, err := faultnet.Transferer(l.Locker).Transfer(ctx, from, to)
+	if err != nil {
+		err = locker.ErrLost
+	}
+	return lease, err
+}
+
 func TestBrokenTransfers(t *testing.T) {
 	run := func(t *testing.T, bug transferBug, want Outcome, names ...string) {
 		onFakeClock(t, func(t *testing.T) {
 			store := membackend.NewStore()
 			h := Harness{TTL: 500 * time.Millisecond, Artifacts: t.TempDir()}
 			h.Open = func(_ context.Context, net *Network) (locker.Locker, error) {
-				return net.Wrap(&badTransfers{Backend: store.Locker(), bug: bug}), nil
+				l := net.Wrap(&badTransfers{Backend: store.Locker(), bug: bug})
+				if bug == errorMeansNotMoved {
+					l = &losesOnError{l}
+				}
+				return l, nil
 			}
 			newTestSuite(t, h).runChecks(t.Context(), checksNamed(t, names...), func(r Result) {
 				if r.Outcome != want || strings.Contains(r.Seen, "watchdog") {

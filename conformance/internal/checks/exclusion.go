@@ -42,7 +42,8 @@ const (
 	operations = 300 // by each client
 )
 
-// belief is the interval during which a client could rely on a lease.
+// belief is the interval during which a client could rely on a lease. It comes from a Lock, so it
+// also tests the Client's deadline and cancellation, which the journal and a ledger do not see.
 type belief struct {
 	client   int
 	token    uint64

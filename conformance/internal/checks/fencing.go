@@ -231,12 +231,11 @@ func (t *trial) keepWriting(ctx context.Context) (stopped <-chan struct{}) {
 
 // acquireAgain acquires a key on a server that has just restarted and may not be ready.
 func (t *trial) acquireAgain(l locker.Locker, key string, change ...func(*locker.Request)) (lease locker.Lease) {
-	req := t.request(key, append(change, noWait)...)
 	var err error
 	if !poll(t.watchdog()/3, func() bool {
-		if lease, err = l.Acquire(t.ctx, req); err != nil { // it may have been granted all the same
-			_ = l.Release(t.ctx, locker.Lease{Key: key, ID: req.ID})
-			req = t.request(key, append(change, noWait)...)
+		req := t.request(key, append(change, noWait)...)
+		if lease, err = l.Acquire(t.ctx, req); err != nil && !leavesNothing(l, err) {
+			_ = l.Release(t.ctx, locker.Lease{Key: key, ID: req.ID}) // it may have been granted all the same
 		}
 		return err == nil
 	}) {

@@ -65,7 +65,7 @@ func (e *execution) run(n int) (paused bool, missed error) {
 	}
 	e.probe(e.observer)
 	e.release(e.client)
-	e.discard(e.client, locker.Lease{Key: e.key, ID: e.req.ID})
+	e.withdraw(e.client, e.req.ID, err)
 	return paused, missed
 }
 
@@ -177,7 +177,7 @@ func (e *execution) await(call pendingCall) error {
 }
 
 // audit looks for damage that shows later: a rival's lease that now has the client's shorter TTL,
-// or a token counter that was set back. It runs in its own goroutine.
+// a token counter that was set back, or a key that is stuck. It runs in its own goroutine.
 func (e *execution) audit() {
 	defer e.t.recovered()
 	if _, held := e.claim(e.rival); held && !e.t.failed() {
@@ -186,6 +186,5 @@ func (e *execution) audit() {
 		e.confirm(e.rival)
 	}
 	e.release(e.rival)
-	e.take(e.observer)
-	e.release(e.observer)
+	e.mustBeFree(e.observer, "every lease was released, and every request has had time to expire")
 }

@@ -15,7 +15,8 @@ import (
 var interruptionChecks = []check{{
 	name: "errors-are-not-answers",
 	clause: "If a connection is reset or the context is canceled during any request of a call, the " +
-		"call returns an error or the true result. A Refuser's ErrRefused means that nothing took effect.",
+		"call returns an error or the true result. A plain ErrHeld, a Refuser's ErrRefused and a " +
+		"withdrawal each leave nothing behind.",
 	long: true,
 	run:  errorsAreNotAnswers,
 }, {
@@ -49,13 +50,14 @@ const (
 // interruptedCall is a scenario with a check of the call's result.
 type interruptedCall struct {
 	scenario
-	holds  bool // the client holds the key before the call
-	verify func(e *execution, err error)
+	acquires bool // the call is an Acquire
+	holds    bool // the client holds the key before the call
+	verify   func(e *execution, err error)
 }
 
 var interruptedCalls = []interruptedCall{
-	{scenario: acquireNew, verify: verifyAcquire},
-	{scenario: acquireHeld, verify: func(*execution, error) {}}, // the ledger reports a grant
+	{scenario: acquireNew, acquires: true, verify: verifyAcquire},
+	{scenario: acquireHeld, acquires: true, verify: func(*execution, error) {}}, // the ledger reports a grant
 	{scenario: extendOf(longLease), holds: true, verify: verifyExtend},
 	{scenario: extendOf(renewedLease), holds: true, verify: verifyExtend},
 	{scenario: releaseOf(longLease), holds: true, verify: verifyRelease},
@@ -138,10 +140,16 @@ func (e *execution) interrupt(c interruptedCall, n int, how interruption) (pause
 		}
 	}
 	e.net.Heal()
-	c.verify(e, e.await(call))
+	err := e.await(call)
+	c.verify(e, err)
 	e.release(e.rival)
 	e.release(e.client)
-	e.discard(e.client, locker.Lease{Key: e.key, ID: e.req.ID})
+	if c.acquires && err != nil {
+		e.withdraw(e.client, e.req.ID, err)
+	}
+	if paused && (c.acquires || c.holds) {
+		e.mustBeFree(e.rival, "every lease was released, and every request was refused or withdrawn")
+	}
 	return paused
 }
 
@@ -340,7 +348,10 @@ func refusedWait(t *trial) {
 		t.Errorf(Liveness, "the wait for %q returned ErrRefused, but its request blocks the key: %v", held.Key, err)
 	}
 	net.Heal()
-	_ = t.answered(func() error { return l.Release(t.ctx, locker.Lease{Key: req.Key, ID: req.ID}) })
+	if !leavesNothing(l, err) {
+		_ = t.answered(func() error { return l.Release(t.ctx, locker.Lease{Key: req.Key, ID: req.ID}) })
+	}
+	t.freesUp(holder, held.Key)
 }
 
 func abandonedAcquire(t *trial) {

@@ -30,6 +30,10 @@ func (t *trial) contender(name string) contender {
 // ledger makes calls on one key and verifies that valid leases never overlap and that their tokens
 // increase. A lease counts from after it was returned until Start + TTL, or until just before its
 // release. Delays only shrink that interval, so a slow machine cannot cause a violation.
+//
+// The journal sees the same calls, but judges only grants, at the end of the check, and excuses every
+// client that a fault may have disconnected. A ledger also judges renewals, fails at once, and excuses
+// only the leases that its own disconnect has freed.
 type ledger struct {
 	t     *trial
 	key   string
@@ -40,6 +44,7 @@ type ledger struct {
 	claims   map[string]locker.Lease // unreleased leases, by contender
 	newest   locker.Lease            // the lease with the highest token
 	resets   map[string]time.Time    // when a disconnect last freed a contender's leases
+	stranded bool                    // a Release got no reply, so a long lease may be left
 	timeline []string
 }
 
@@ -110,6 +115,18 @@ func (l *ledger) claim(c contender) (locker.Lease, bool) {
 	return lease, ok
 }
 
+// claimed reports whether any contender has a valid lease.
+func (l *ledger) claimed() bool {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	for _, lease := range l.claims {
+		if remaining(lease) > 0 {
+			return true
+		}
+	}
+	return false
+}
+
 // forfeit ends c's claim to the key.
 func (l *ledger) forfeit(c contender) {
 	l.mu.Lock()
@@ -166,20 +183,45 @@ func (l *ledger) release(c contender) {
 	}
 }
 
+// discard releases a lease or withdraws a request. Like a Client, it repeats the call until the server
+// replies. A check that was interrupted tries only once.
 func (l *ledger) discard(c contender, lease locker.Lease) {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(l.t.ctx), l.t.freed())
 	defer cancel()
-	if err := c.Release(ctx, lease); err != nil {
+	err := c.Release(ctx, lease)
+	for !known(err) && l.t.ctx.Err() == nil && sometimes(ctx, time.Millisecond, l.t.slack/5) {
+		err = c.Release(ctx, lease)
+	}
+	if err != nil {
 		l.note("%s's Release fails: %v", c.name, err)
 	}
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.stranded = l.stranded || !known(err)
+}
+
+// withdraw withdraws c's request, unless its Acquire returned an error after which a Client does not.
+func (l *ledger) withdraw(c contender, id string, acquired error) {
+	if !leavesNothing(c.Locker, acquired) {
+		l.discard(c, locker.Lease{Key: l.key, ID: id})
+	}
+}
+
+// leavesNothing reports whether an error of l's Acquire means that the request was neither granted
+// nor queued.
+//
+//nolint:errorlint // a wrapped ErrHeld does not promise that
+func leavesNothing(l locker.Locker, err error) bool {
+	_, held := err.(*locker.HeldError)
+	return held || err == locker.ErrHeld || isRefusal(l, err)
 }
 
 // try makes one attempt to get c a long lease.
 func (l *ledger) try(c contender) error {
 	req := l.request(l.t.long)
 	err := l.acquire(l.t.ctx, c, req)
-	if !known(err) {
-		l.discard(c, locker.Lease{Key: req.Key, ID: req.ID})
+	if err != nil {
+		l.withdraw(c, req.ID, err)
 	}
 	return err
 }
@@ -188,13 +230,29 @@ func (l *ledger) try(c contender) error {
 // abandoned lease and an abandoned waiter should both have expired.
 func (l *ledger) take(c contender) bool {
 	deadline := time.Now().Add(2*l.t.freed() + l.t.caps.Fallback)
-	for l.try(c) != nil {
-		if time.Now().After(deadline) || l.t.failed() {
+	for {
+		late := time.Now().After(deadline) // read first, because a slow call may return an outdated result
+		if l.try(c) == nil {
+			return true
+		}
+		if late || l.t.failed() {
 			return false
 		}
 		l.t.pass(l.t.TTL / 10)
 	}
-	return true
+}
+
+// mustBeFree verifies that c can take the key, which nobody holds any more, and releases it again.
+func (l *ledger) mustBeFree(c contender, although string) {
+	defer l.release(c)
+	if l.take(c) {
+		return
+	}
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if !l.stranded {
+		l.violation(Liveness, "the key stays unavailable although %s", although)
+	}
 }
 
 // probe lets c take the key if it can, and release it. It reports whether the key was held.

@@ -2,6 +2,7 @@ package checks
 
 import (
 	"fmt"
+	"slices"
 	"strings"
 	"time"
 
@@ -21,8 +22,9 @@ var parameterChecks = []check{{
 	clause: "Request IDs that differ in any byte are different owners, and every valid ID works.",
 	run:    similarIDs,
 }, {
-	name:       "long-leases",
-	clause:     "Nobody else gets the key before Start + TTL, even with the default TTL or a longer one.",
+	name: "long-leases",
+	clause: "Nobody else gets the key before Start + TTL, even if the TTL is long and the holder is " +
+		"partitioned. The tokens of an unused key keep increasing.",
 	background: true,
 	soaks:      true,
 	run:        longLeases,
@@ -98,24 +100,27 @@ func longLeases(t *trial) {
 	holder, observer := t.contender("the holder"), t.contender("the observer")
 	least := max(defaultTTL, t.Soak)
 	deadline := time.Now().Add(t.watchdog()*4/5 + t.Soak)
-	longest := min(max(10*time.Minute, 2*t.Soak), locker.MaxTTL)
-	var ledgers []*ledger
-	hold := func(d time.Duration) *ledger {
-		l := t.ledger(fmt.Sprintf("A lease of %v", d))
-		t.cleanup(func() { l.release(holder) })
-		if err := l.acquire(t.ctx, holder, l.request(d)); err != nil {
-			t.Logf("a TTL of %v was not checked: %v", d, err) // a backend may refuse it
-		}
-		return l
-	}
-	for _, d := range []time.Duration{defaultTTL, time.Minute, longest} {
-		extended := hold(d)
-		extended.confirm(holder)
-		ledgers = append(ledgers, hold(d), extended)
-	}
+
 	// These keys are left alone until the end, in case the server drops only idle records.
-	idle, released := hold(longest), hold(defaultTTL)
-	released.release(holder)
+	longest := min(max(10*time.Minute, 2*t.Soak), locker.MaxTTL)
+	idle := t.longLease(holder, longest)
+	if _, granted := idle.claim(holder); !granted {
+		longest = t.longest
+		idle = t.longLease(holder, longest)
+	}
+	unused := t.longLease(holder, defaultTTL)
+	unused.release(holder)
+
+	var ledgers []*ledger
+	for _, d := range slices.Compact([]time.Duration{defaultTTL, t.long, longest}) {
+		ledgers = append(ledgers, t.newAndExtended(holder, d)...)
+	}
+	// A driver's keepalives can hide that the server has granted a shorter TTL than the lease has.
+	remote, net := t.open()
+	partitioned := contender{remote, "the partitioned holder"}
+	silent := t.newAndExtended(partitioned, longest)
+	ledgers = append(ledgers, silent...)
+	net.Cut()
 
 	began := time.Now()
 	var watched time.Duration // the greatest age at which a lease was seen held
@@ -127,17 +132,39 @@ func longLeases(t *trial) {
 		}
 		done = time.Since(began) >= least && t.wait(t.check.othersDone, 0) || time.Now().After(deadline)
 		for _, l := range ledgers {
-			if lease, _ := l.claim(holder); remaining(lease) > 0 && l.probe(observer) {
+			if l.claimed() && l.probe(observer) {
 				watched = time.Since(began)
 			}
 		}
 	}
+	net.Heal()
+	for _, l := range silent {
+		l.release(partitioned) // here, because a cleanup would not repeat it on a new connection
+	}
 	idle.probe(observer)
-	released.probe(observer) // its token must still increase
+	unused.mustBeFree(observer, "its holder released it") // the ledger compares the tokens
 	if watched == 0 {
 		t.Skipf("not exercised: no lease of %v or longer was seen held", defaultTTL)
 	}
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	t.findings.watched = watched
+}
+
+// longLease gives the holder a lease of d on a new key until the check ends, unless the backend
+// refuses that TTL.
+func (t *trial) longLease(holder contender, d time.Duration) *ledger {
+	l := t.ledger(fmt.Sprintf("A lease of %v", d))
+	t.cleanup(func() { l.release(holder) })
+	if err := l.acquire(t.ctx, holder, l.request(d)); err != nil {
+		t.Logf("a TTL of %v was not checked: %v", d, err)
+	}
+	return l
+}
+
+// newAndExtended calls longLease twice, and extends one of the leases.
+func (t *trial) newAndExtended(holder contender, d time.Duration) []*ledger {
+	extended := t.longLease(holder, d)
+	extended.confirm(holder)
+	return []*ledger{t.longLease(holder, d), extended}
 }

@@ -107,10 +107,7 @@ func (t *trial) notTakenBack(l locker.Locker, lease locker.Lease) {
 	if err != nil {
 		return // the lease has survived
 	}
-	if next.Token <= lease.Token && t.caps.Fencing >= locker.FencingCrash {
-		t.Errorf(Fencing, "token %d is not greater than token %d, although the backend declares that "+
-			"tokens survive a %v", next.Token, lease.Token, t.caps.Fencing)
-	}
+	t.survivesCrash(lease.Token, next.Token)
 	t.staysSuperseded(l, []locker.Lease{lease}, other, next)
 	t.mustBeFree(other, lease.Key)
 }
@@ -195,8 +192,17 @@ func (t *trial) survivesRestart(field string, restart func(context.Context) erro
 }
 
 // restartWithoutData wipes the server twice. A server that counts its writes then gives the same
-// versions to the leases before and after the second wipe.
+// versions to the leases before and after the second wipe. If it counts its tokens too, the first
+// one after a wipe is lower than the last of many before.
 func restartWithoutData(t *trial) {
+	const grants = 10
+	var highest uint64
+	before, _ := t.open()
+	for range grants {
+		lease := t.acquireAgain(before, t.key("stale"), ttl(t.long))
+		highest = max(highest, lease.Token)
+		t.release(before, lease)
+	}
 	t.disrupt(serverWipe, "Server.Wipe", t.Server.Wipe)
 	l, _ := t.open()
 	old := []locker.Lease{t.acquireAgain(l, t.key("stale"), ttl(t.long))}
@@ -208,9 +214,20 @@ func restartWithoutData(t *trial) {
 	t.disrupt(serverWipe, "Server.Wipe", t.Server.Wipe)
 	t.spawn(func() { t.endsAtDeadline(lock) })
 	other, _ := t.open()
-	t.staysSuperseded(l, old, other, t.acquireAgain(other, old[0].Key, ttl(t.long)))
+	next := t.acquireAgain(other, old[0].Key, ttl(t.long))
+	t.survivesCrash(highest, next.Token)
+	t.staysSuperseded(l, old, other, next)
 	t.spawned.Wait()
 	t.grows(lock)
+}
+
+// survivesCrash compares a key's tokens from before and after a crash, if the backend declares that
+// they increase.
+func (t *trial) survivesCrash(before, after uint64) {
+	if t.caps.Fencing >= locker.FencingCrash && after <= before {
+		t.Errorf(Fencing, "token %d is not greater than token %d, although the backend declares that "+
+			"tokens survive a %v", after, before, t.caps.Fencing)
+	}
 }
 
 // grows acquires the key of a lock that ended in a restart, and compares the tokens. The server may
@@ -221,10 +238,7 @@ func (t *trial) grows(lock *watched) {
 	if err != nil {
 		t.Fatalf(Liveness, "acquire after a restart: %v", err)
 	}
-	if t.caps.Fencing >= locker.FencingCrash && next.Token() <= lock.Token() {
-		t.Errorf(Fencing, "token %d is not greater than token %d, although the backend declares that "+
-			"tokens survive a %v", next.Token(), lock.Token(), t.caps.Fencing)
-	}
+	t.survivesCrash(lock.Token(), next.Token())
 	if err := next.Release(t.ctx); err != nil {
 		t.Errorf(Liveness, "release after a restart: %v", err)
 	}

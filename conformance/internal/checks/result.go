@@ -97,7 +97,7 @@ func Summarize(results []Result) string {
 	lines = append(lines, warnings...)
 	if watched > 0 {
 		lines = append(lines, fmt.Sprintf("Leases were watched for %v. Only a longer soak finds a server that "+
-			"drops records later.", watched.Round(time.Second)))
+			"drops a lease or an unused key's token later.", watched.Round(time.Second)))
 	}
 	if len(retried) > 0 {
 		lines = append(lines, "Repeated after a stall or a clock change: "+listNames(retried))

@@ -171,7 +171,9 @@ func transferFaults(t *trial) {
 		key := t.key(word(8))
 		from, to := t.acquire(sender, key, ttl(t.long)), t.request(key, ttl(t.long))
 		receiverNet.SwallowReply()
-		_, _ = t.tryTransfer(receiver, from, to) // it may or may not repeat itself
+		if _, err := t.tryTransfer(receiver, from, to); errors.Is(err, locker.ErrLost) {
+			t.Errorf(Hygiene, "Transfer of %q returned %v when only its reply was lost", key, err)
+		}
 		receiverNet.Heal()
 		t.mustBeHeld(observer, key)
 		t.transfer(receiver, from, to)

@@ -201,6 +201,13 @@ func (t *trial) withdrawn(observer locker.Locker, key string) {
 	}
 }
 
+// freesUp verifies that a key becomes free after a fault, although its requests have a long TTL. It
+// allows time for a backend that reconnects and cleans up in the background.
+func (t *trial) freesUp(observer locker.Locker, key string) {
+	lease, _ := t.freeWithin(observer, key, time.Now(), 2*t.freed()+t.caps.Fallback)
+	t.release(observer, lease)
+}
+
 // isHeld reports whether the observer finds the key held. A free key stays free.
 func (t *trial) isHeld(observer locker.Locker, key string) bool {
 	lease, held := t.try(observer, key)

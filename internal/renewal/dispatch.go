@@ -5,6 +5,10 @@ import (
 	"time"
 )
 
+// skipDivisor divides the tolerance into how long an entry that is too late is set aside. The shard
+// may then have room for it before its deadline.
+const skipDivisor = 4
+
 // tick moves the entries that are due to their shards, and sends what the shards have room for.
 func (s *Scheduler[T]) tick() {
 	s.mu.Lock()
@@ -16,30 +20,39 @@ func (s *Scheduler[T]) tick() {
 			s.wakeAt(e.due)
 			break
 		}
-		switch sh, r := s.shard(e.term.Shard), e.oldest(); {
-		case !e.tried:
-			sh.fresh.put(e)
-		case r != nil && r.shard.working(r, e.term.pause(), now):
-			s.wait(e, now.Add(e.term.pause()))
-		default:
-			sh.retries.put(e)
-		}
+		s.makeReady(e, now)
 	}
 	for name, sh := range s.shards {
 		s.serve(sh, now)
-		if len(sh.running) == 0 && sh.first() == nil && now.After(sh.lastDeadline) {
+		if sh.isUnused(now) {
 			delete(s.shards, name)
 		}
 	}
 }
 
+// makeReady moves an entry that is due to its shard. It postpones a retry while the server is working
+// toward the entry's earlier request.
+func (s *Scheduler[T]) makeReady(e *Entry[T], now time.Time) {
+	sh := s.shard(e.term.Shard)
+	if !e.tried {
+		sh.fresh.put(e)
+		return
+	}
+	tolerance := e.term.tolerance()
+	oldest := e.oldest()
+	replyExpected := oldest != nil && oldest.shard.isWorkingToward(oldest, tolerance, now)
+	if replyExpected {
+		s.wait(e, now.Add(tolerance))
+		return
+	}
+	sh.retries.put(e)
+}
+
+// shard returns the named shard, and creates it if necessary.
 func (s *Scheduler[T]) shard(name string) *shard[T] {
 	sh := s.shards[name]
 	if sh == nil {
-		sh = &shard[T]{batch: newBatchSize(s.batch), limit: MaxRequests, budget: retryBudget}
-		if s.batch > 1 {
-			sh.limit = MaxBatches
-		}
+		sh = newShard[T](s.batchLimit)
 		s.shards[name] = sh
 	}
 	return sh
@@ -49,7 +62,8 @@ func (s *Scheduler[T]) shard(name string) *shard[T] {
 // them or probes the server.
 func (s *Scheduler[T]) serve(sh *shard[T], now time.Time) {
 	for e := sh.next(); e != nil; e = sh.next() {
-		if entries := s.take(sh, e.queue, now); len(entries) > 0 {
+		entries := s.take(sh, e.queue, now)
+		if len(entries) > 0 {
 			s.send(sh, entries, now)
 		}
 	}
@@ -57,26 +71,38 @@ func (s *Scheduler[T]) serve(sh *shard[T], now time.Time) {
 	if blocked == nil {
 		return
 	}
-	pause := blocked.term.pause()
-	sh.cancelOvertaken(pause, now)
-	if now.Sub(sh.silentSince) >= pause {
-		sh.silentSince = now
-		if len(sh.running) == sh.limit {
-			sh.running[0].cancel()
-		}
-		if len(sh.running) <= sh.limit {
-			s.send(sh, []*Entry[T]{sh.sample()}, now)
-		}
+	tolerance := blocked.term.tolerance()
+	sh.cancelOvertaken(tolerance, now)
+	silent := now.Sub(sh.silentSince) >= tolerance
+	if silent {
+		s.probe(sh, now)
 	}
-	s.wakeAt(sh.silentSince.Add(pause))
+	s.wakeAt(sh.silentSince.Add(tolerance))
+}
+
+// probe sends one ready entry to a silent server, regardless of the retry budget. A full shard cancels
+// its oldest request in exchange, and exceeds its limit by one until that call returns.
+func (s *Scheduler[T]) probe(sh *shard[T], now time.Time) {
+	sh.silentSince = now
+	if len(sh.running) > sh.limit {
+		return
+	}
+	if len(sh.running) == sh.limit {
+		sh.running[0].cancel()
+	}
+	s.send(sh, []*Entry[T]{sh.sample()}, now)
 }
 
 // take removes up to one request's worth of entries from q.
 func (s *Scheduler[T]) take(sh *shard[T], q *queue[T], now time.Time) []*Entry[T] {
 	var entries []*Entry[T]
-	for e := q.first(); e != nil && len(entries) < sh.batch.size; e = q.first() {
+	for len(entries) < sh.batch.size {
+		e := q.first()
+		if e == nil {
+			break
+		}
 		if sh.tooLate(e, now) {
-			s.wait(e, now.Add(e.term.pause()/4))
+			s.wait(e, now.Add(e.term.tolerance()/skipDivisor))
 			continue
 		}
 		e.dequeue()
@@ -87,38 +113,45 @@ func (s *Scheduler[T]) take(sh *shard[T], q *queue[T], now time.Time) []*Entry[T
 
 // send starts a request, and schedules each entry's retry for the time when it becomes overdue.
 func (s *Scheduler[T]) send(sh *shard[T], entries []*Entry[T], now time.Time) {
-	first, ctx := entries[0], context.Background()
+	first := entries[0]
+	ctx := context.Background()
 	if len(entries) == 1 {
 		ctx = context.WithoutCancel(first.ctx)
 	}
-	retry, behind := first.tried, s.fallsBehind(first, now)
+	retry := first.tried
+	behind := s.noteLateness(first, now)
 	for _, e := range entries {
-		// The term's oldest request may only be slow, so it continues. This one replaces any other.
-		oldest := e.oldest()
-		e.abandon(func(r *Request[T]) bool { return r.shard != nil && (r != oldest || !e.tried) })
+		e.abandonReplaced()
 		e.tried = true
-		s.wait(e, now.Add(max(e.term.timeout(now), min(2*sh.latency, e.term.Period))))
+		s.wait(e, sh.overdueAt(e, now))
 		if e.term.Deadline.After(sh.lastDeadline) {
 			sh.lastDeadline = e.term.Deadline
 		}
 	}
 	r := newRequest(ctx, entries, now)
-	r.shard, r.retry, r.Behind = sh, retry, behind
-	r.pause = first.term.pause()
-	r.longest = 2*sh.latency + r.pause // one stall does not make the server slow
+	r.Behind = behind
+	r.shard = sh
+	r.retry = retry
+	r.tolerance = first.term.tolerance()
+	r.maxLatency = 2*sh.latency + r.tolerance // one stall does not make the server slow
 	sh.start(r)
 	s.start(r)
 }
 
-// fallsBehind returns how late e's first attempt is, if it is the first in a while to be overdue
-// before it is sent. A few leases are never late for lack of capacity.
-func (s *Scheduler[T]) fallsBehind(e *Entry[T], now time.Time) time.Duration {
-	if e.tried || s.size <= few || now.Before(e.term.Overdue()) {
+// noteLateness returns the value of Request.Behind for a request that starts with e. That is how late
+// e's first attempt is, if it is the first in a while to be overdue before it is sent.
+func (s *Scheduler[T]) noteLateness(e *Entry[T], now time.Time) time.Duration {
+	if s.size <= few { // a few leases are never late for lack of capacity
 		return 0
 	}
-	known := now.Before(s.behind)
-	s.behind = now.Add(e.term.Deadline.Sub(e.term.Start))
-	if known {
+	overdueUnsent := !e.tried && !now.Before(e.term.Overdue())
+	if !overdueUnsent {
+		return 0
+	}
+	alreadyReported := now.Before(s.behindUntil)
+	leaseLength := e.term.Deadline.Sub(e.term.Start)
+	s.behindUntil = now.Add(leaseLength)
+	if alreadyReported {
 		return 0
 	}
 	return now.Sub(e.term.Start) - e.term.Interval

@@ -4,8 +4,8 @@ import "container/heap"
 
 // queue is a priority queue of entries, ordered by due time or by deadline.
 type queue[T any] struct {
-	byDue   bool
-	entries []*Entry[T]
+	byDue   bool        // the order is by due time
+	entries []*Entry[T] // a heap
 }
 
 // first returns the earliest entry, or nil.
@@ -57,6 +57,8 @@ func (q *queue[T]) Push(x any) {
 func (q *queue[T]) Pop() any {
 	last := len(q.entries) - 1
 	e := q.entries[last]
-	q.entries[last], q.entries, e.queue = nil, q.entries[:last], nil
+	q.entries[last] = nil
+	q.entries = q.entries[:last]
+	e.queue = nil
 	return e
 }

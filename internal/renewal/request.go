@@ -15,15 +15,20 @@ type Request[T any] struct {
 	// set once until the Scheduler has kept up for the length of a lease.
 	Behind time.Duration
 
-	cancel   context.CancelFunc
-	entries  []*Entry[T]
-	awaiting int // entries that await the result
-	sent     time.Time
-	shard    *shard[T] // nil for a request from Scheduler.Begin
-	retry    bool
-	pause    time.Duration // of its first entry
-	longest  time.Duration // the highest latency that the reply can establish
+	cancel   context.CancelFunc // cancels Context
+	entries  []*Entry[T]        // in the order of Values
+	awaiting int                // how many of them await the result
+	sent     time.Time          // when the request was created
+
+	// These are not set for a request from Scheduler.Begin.
+	shard      *shard[T]     // whose limits it counts against
+	retry      bool          // its first entry had already been tried in this term
+	tolerance  time.Duration // of its first entry's term
+	maxLatency time.Duration // the highest latency that the reply can establish
 }
+
+// isScheduled reports whether the Scheduler sent r, and not the caller of [Scheduler.Begin].
+func (r *Request[T]) isScheduled() bool { return r.shard != nil }
 
 // Result is what a Request did for one entry.
 type Result struct {
@@ -42,6 +47,9 @@ const (
 	Failed                   // the server or the network failed
 	Repeat                   // the reply cannot be used, and the request must be repeated at once
 )
+
+// isReply reports whether the outcome shows that the server is working.
+func (o Outcome) isReply() bool { return o != Abandoned && o != Failed }
 
 // newRequest returns a request that the entries await.
 func newRequest[T any](ctx context.Context, entries []*Entry[T], now time.Time) *Request[T] {

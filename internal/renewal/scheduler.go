@@ -2,28 +2,35 @@ package renewal
 
 import (
 	"context"
-	"math/rand/v2"
 	"sync"
 	"time"
+
+	"github.com/locker/locker/internal/pace"
 )
 
 // few is the number of leases up to which renewals need no spreading.
 const few = 64
 
+// With more leases, renewals are moved forward by fractions of Term.Interval. These are the divisors.
+const (
+	spreadDivisor = 10 // at random, so that leases that were granted together drift apart
+	gridDivisor   = 32 // and to a point on a grid, so that those due at about one time share a batch
+)
+
 // Scheduler schedules the renewals of leases, each identified by a value of type T. It uses one
 // timer and no goroutine of its own. It is safe for concurrent use.
 type Scheduler[T any] struct {
-	batch int
-	start func(*Request[T])
-	epoch time.Time
+	batchLimit int               // the most entries in one request
+	start      func(*Request[T]) // see New
+	epoch      time.Time         // the origin of the grid of due times
 
-	mu      sync.Mutex
-	size    int // entries that have been added and not removed
-	waiting queue[T]
-	shards  map[string]*shard[T]
-	timer   *time.Timer // runs tick
-	alarm   time.Time   // when the timer fires; zero if it is stopped
-	behind  time.Time   // until when a late renewal is not news
+	mu          sync.Mutex
+	size        int                  // entries that have been added and not removed
+	waiting     queue[T]             // entries that are not due yet
+	shards      map[string]*shard[T] // by Term.Shard
+	timer       *time.Timer          // runs tick
+	alarm       time.Time            // when the timer fires; zero if it is stopped
+	behindUntil time.Time            // until when a late renewal is not news
 }
 
 // New returns a Scheduler that puts up to batch entries into one request.
@@ -32,8 +39,11 @@ type Scheduler[T any] struct {
 // that sends the request and then calls [Scheduler.Finish].
 func New[T any](batch int, start func(*Request[T])) *Scheduler[T] {
 	return &Scheduler[T]{
-		batch: max(batch, 1), start: start, epoch: time.Now(),
-		waiting: queue[T]{byDue: true}, shards: make(map[string]*shard[T]),
+		batchLimit: max(batch, 1),
+		start:      start,
+		epoch:      time.Now(),
+		waiting:    queue[T]{byDue: true},
+		shards:     make(map[string]*shard[T]),
 	}
 }
 
@@ -54,7 +64,8 @@ func (s *Scheduler[T]) Add(ctx context.Context, e *Entry[T], value T, term Term)
 func (s *Scheduler[T]) Remove(e *Entry[T]) <-chan struct{} {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if !e.removed && e.ctx != nil {
+	counted := e.ctx != nil && !e.removed // Remove can come before Add
+	if counted {
 		s.size--
 	}
 	e.removed = true
@@ -84,12 +95,15 @@ func (s *Scheduler[T]) Begin(ctx context.Context, e *Entry[T]) *Request[T] {
 func (s *Scheduler[T]) Finish(r *Request[T], results []Result) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	now, replied := time.Now(), false
+	now := time.Now()
+	replied := false
 	for i, e := range r.entries {
 		s.record(e, r, results[i], now)
-		replied = replied || results[i].Outcome != Abandoned && results[i].Outcome != Failed
+		if results[i].Outcome.isReply() {
+			replied = true
+		}
 	}
-	if r.shard != nil {
+	if r.isScheduled() {
 		r.shard.finish(r, replied, now)
 		s.serve(r.shard, now)
 	}
@@ -107,38 +121,53 @@ func (s *Scheduler[T]) Stop() {
 // record applies r's result to one of its entries.
 func (s *Scheduler[T]) record(e *Entry[T], r *Request[T], result Result, now time.Time) {
 	e.abandon(func(other *Request[T]) bool { return other == r })
-	if e.running--; e.running == 0 && e.idle != nil {
+	e.running--
+	if e.running == 0 && e.idle != nil {
 		close(e.idle)
 	}
-	switch {
-	case e.removed || e.term.Interval == 0:
-	case result.Outcome == Renewed && result.Term.Start.After(e.term.Start):
-		e.abandon(func(other *Request[T]) bool { return other.shard != nil && other.sent.Before(r.sent) })
-		s.beginTerm(e, result.Term)
-	case result.Outcome == Failed:
+	if e.removed || e.term.Interval == 0 {
+		return
+	}
+	switch result.Outcome {
+	case Renewed:
+		if result.Term.Start.After(e.term.Start) { // replies can arrive out of order
+			e.abandon(func(other *Request[T]) bool { return other.isScheduled() && other.sent.Before(r.sent) })
+			s.beginTerm(e, result.Term)
+		}
+	case Failed:
 		e.tried = true
 		s.wait(e, now.Add(e.term.backoff(now, e.failures)))
 		e.failures++
-	case result.Outcome == Repeat:
+	case Repeat:
 		s.wait(e, now)
+	case Abandoned, Lost: // the entry is already waiting for its next attempt, or is about to be removed
 	}
 }
 
 // beginTerm schedules the first attempt of a new term.
 func (s *Scheduler[T]) beginTerm(e *Entry[T], term Term) {
 	e.dequeue()
-	e.term, e.tried, e.failures = term, false, 0
-	if term.Interval == 0 {
-		return
+	e.term = term
+	e.tried = false
+	e.failures = 0
+	if term.Interval != 0 {
+		s.wait(e, s.firstAttemptAt(term))
 	}
+}
+
+// firstAttemptAt returns when to renew a lease.
+func (s *Scheduler[T]) firstAttemptAt(term Term) time.Time {
 	due := term.Start.Add(term.Interval)
-	if s.size > few {
-		due = due.Add(-rand.N(term.Interval/10 + 1))
-		if s.batch > 1 { // entries that are due at about the same time share a request
-			due = due.Add(-due.Sub(s.epoch) % (term.Interval/32 + 1))
-		}
+	if s.size <= few {
+		return due
 	}
-	s.wait(e, due)
+	due = due.Add(-pace.Between(0, term.Interval/spreadDivisor))
+	if s.batchLimit > 1 {
+		grid := term.Interval/gridDivisor + 1 // never zero
+		pastGrid := due.Sub(s.epoch) % grid
+		due = due.Add(-pastGrid)
+	}
+	return due
 }
 
 // wait makes e ready at the given time.

@@ -18,22 +18,41 @@ const (
 	retriesPerReply = 2
 )
 
+// backlogDivisor divides the tolerance into how long a ready entry must have waited to show a backlog.
+// Entries that merely became due together clear sooner.
+const backlogDivisor = 4
+
 // shard holds the entries that are due on one server or connection, and limits its requests.
 type shard[T any] struct {
 	fresh   queue[T] // due for their first attempt
 	retries queue[T] // due again after a failed or overdue attempt
 
-	batch    batchSize
-	limit    int
-	running  []*Request[T] // oldest first
+	batch    batchSize     // how many entries a request may have
+	limit    int           // MaxRequests or MaxBatches
+	running  []*Request[T] // in flight, oldest first
 	retrying int           // how many of them are retries
-	budget   int
+	budget   int           // how many more retries may be sent without a reply
 
 	latency         time.Duration // what the next reply is expected to take
-	lastReply       time.Time
-	silentSince     time.Time // there has been neither a reply nor a probe since
-	overtakenBefore time.Time // requests sent earlier have been overtaken
-	lastDeadline    time.Time // of the entries that were sent; the shard is forgotten after it
+	lastReply       time.Time     // when the server last replied
+	silentSince     time.Time     // there has been neither a reply nor a probe since
+	overtakenBefore time.Time     // requests sent earlier have been overtaken
+	lastDeadline    time.Time     // of the entries that were sent; the shard is forgotten after it
+}
+
+// newShard returns a shard for a backend that renews up to batchLimit leases in one request.
+func newShard[T any](batchLimit int) *shard[T] {
+	sh := &shard[T]{batch: newBatchSize(batchLimit), limit: MaxRequests, budget: retryBudget}
+	if batchLimit > 1 {
+		sh.limit = MaxBatches
+	}
+	return sh
+}
+
+// isUnused reports whether the shard has no work, and every lease that it last saw has run out.
+func (sh *shard[T]) isUnused(now time.Time) bool {
+	idle := len(sh.running) == 0 && sh.first() == nil
+	return idle && now.After(sh.lastDeadline)
 }
 
 // first returns the ready entry with the earliest deadline, or nil.
@@ -41,17 +60,24 @@ func (sh *shard[T]) first() *Entry[T] { return earlier(sh.fresh.first(), sh.retr
 
 // next is like first, but returns only an entry that the limits allow to be sent.
 func (sh *shard[T]) next() *Entry[T] {
-	switch {
-	case len(sh.running) >= sh.limit:
+	if len(sh.running) >= sh.limit {
 		return nil
-	case sh.budget == 0 || sh.retrying >= sh.limit/2:
+	}
+	mayRetry := sh.budget > 0 && sh.retrying < sh.limit/2
+	if !mayRetry {
 		return sh.fresh.first()
 	}
 	return sh.first()
 }
 
+// earlier returns the entry with the earlier deadline. Either may be nil.
 func earlier[T any](a, b *Entry[T]) *Entry[T] {
-	if a == nil || b != nil && b.term.Deadline.Before(a.term.Deadline) {
+	switch {
+	case a == nil:
+		return b
+	case b == nil:
+		return a
+	case b.term.Deadline.Before(a.term.Deadline):
 		return b
 	}
 	return a
@@ -69,31 +95,50 @@ func (sh *shard[T]) sample() *Entry[T] {
 
 // tooLate reports whether e would take the place of another entry and expire before its reply.
 func (sh *shard[T]) tooLate(e *Entry[T], now time.Time) bool {
-	crowded := sh.fresh.Len()+sh.retries.Len() > (sh.limit-len(sh.running))*sh.batch.size
-	return crowded && e.term.Deadline.Sub(now) < sh.latency*5/4+e.term.pause()/2
+	ready := sh.fresh.Len() + sh.retries.Len()
+	room := (sh.limit - len(sh.running)) * sh.batch.size
+	// The estimate is padded by a quarter, and by half the tolerance in case it is near zero.
+	needed := sh.latency*5/4 + e.term.tolerance()/2
+	left := e.term.Deadline.Sub(now)
+	return ready > room && left < needed
 }
 
-// working reports whether the server is still replying to requests sent before r, so that a second
-// request would only queue behind it.
-func (sh *shard[T]) working(r *Request[T], pause time.Duration, now time.Time) bool {
-	return now.Sub(sh.lastReply) < pause && !r.sent.Before(sh.overtakenBefore)
+// overdueAt returns when to try e again if a request sent now gets no reply. On a server that is known
+// to be slow, that is after twice its latency, because an earlier retry would only add load. A latency
+// counts for at most one period, so that the lease has time left for the retry.
+func (sh *shard[T]) overdueAt(e *Entry[T], now time.Time) time.Time {
+	slowReply := min(2*sh.latency, e.term.Period)
+	return now.Add(max(e.term.timeout(now), slowReply))
 }
 
-// cancelOvertaken cancels the requests that have been overtaken and were sent a pause ago.
-func (sh *shard[T]) cancelOvertaken(pause time.Duration, now time.Time) {
+// isOvertaken reports whether a request that was sent well after r has had its reply.
+func (sh *shard[T]) isOvertaken(r *Request[T]) bool { return r.sent.Before(sh.overtakenBefore) }
+
+// isWorkingToward reports whether the server is still replying to requests sent before r, so that a
+// second request would only queue behind it.
+func (sh *shard[T]) isWorkingToward(r *Request[T], tolerance time.Duration, now time.Time) bool {
+	replying := now.Sub(sh.lastReply) < tolerance
+	return replying && !sh.isOvertaken(r)
+}
+
+// cancelOvertaken cancels the requests that have been overtaken and are older than the tolerance.
+func (sh *shard[T]) cancelOvertaken(tolerance time.Duration, now time.Time) {
 	for _, r := range sh.running {
-		if !r.sent.Before(sh.overtakenBefore) || now.Sub(r.sent) < pause {
-			break
+		stuck := sh.isOvertaken(r) && now.Sub(r.sent) >= tolerance
+		if !stuck {
+			break // the rest are younger
 		}
 		r.cancel()
-		sh.batch.overtaken(len(r.entries), r.sent, now, pause)
+		sh.batch.overtaken(len(r.entries), r.sent, now, tolerance)
 	}
 }
 
 // start counts r as in flight.
 func (sh *shard[T]) start(r *Request[T]) {
-	if len(sh.running) == 0 && sh.budget > 0 {
-		sh.silentSince = r.sent // an idle shard was owed no reply
+	// An idle shard was owed no reply, unless it was idle because failures had used up its budget.
+	owedNoReply := len(sh.running) == 0 && sh.budget > 0
+	if owedNoReply {
+		sh.silentSince = r.sent
 	}
 	sh.running = append(sh.running, r)
 	if r.retry {
@@ -109,18 +154,31 @@ func (sh *shard[T]) finish(r *Request[T], replied bool, now time.Time) {
 	if r.retry {
 		sh.retrying--
 	}
-	if !replied {
-		return
+	if replied {
+		sh.learnFromReply(r, now)
 	}
-	took := now.Sub(r.sent)
-	sh.lastReply, sh.silentSince = now, now
+}
+
+// learnFromReply refills the retry budget, and updates what is known about the server's speed.
+func (sh *shard[T]) learnFromReply(r *Request[T], now time.Time) {
+	sh.lastReply = now
+	sh.silentSince = now
 	sh.budget = min(sh.budget+retriesPerReply, retryBudget)
-	sh.latency = max(min(took, r.longest), sh.latency*7/8)
+
+	// The estimate rises at once, and falls by at most an eighth with each reply.
+	took := now.Sub(r.sent)
+	measured := min(took, r.maxLatency)
+	decayed := sh.latency * 7 / 8
+	sh.latency = max(measured, decayed)
+
 	next := sh.first()
-	sh.batch.replied(len(r.entries), r.sent, now, r.pause, next != nil && now.Sub(next.due) > r.pause/4)
+	backlog := next != nil && now.Sub(next.due) > r.tolerance/backlogDivisor
+	sh.batch.replied(len(r.entries), r.sent, now, r.tolerance, backlog)
+
 	// Replies often arrive slightly out of order. Only a request that has already taken twice as
 	// long as this one counts as overtaken.
-	if passed := r.sent.Add(-took); passed.After(sh.overtakenBefore) {
+	passed := r.sent.Add(-took)
+	if passed.After(sh.overtakenBefore) {
 		sh.overtakenBefore = passed
 	}
 }

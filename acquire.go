@@ -8,7 +8,6 @@ import (
 
 	"github.com/google/uuid"
 
-	"github.com/locker/locker/internal/clock"
 	"github.com/locker/locker/internal/pace"
 )
 
@@ -30,6 +29,7 @@ func (c *Client) Acquire(ctx context.Context, key string, opts ...Option) (*Lock
 	return c.acquire(ctx, OpAcquire, key, s)
 }
 
+// acquire implements Acquire for the method op, and reports the result to the observer.
 func (c *Client) acquire(ctx context.Context, op Operation, key string, s *settings) (*Lock, error) {
 	if err := c.admit(ctx, key, s); err != nil {
 		return nil, &Error{Op: "acquire", Key: key, Err: err}
@@ -47,7 +47,8 @@ func (c *Client) acquire(ctx context.Context, op Operation, key string, s *setti
 
 var errNested = errors.New("the caller already holds this lock, and locks are not reentrant")
 
-// admit refuses a call that cannot succeed, and otherwise adds it to c.work.
+// admit refuses a call that cannot succeed. Otherwise it adds the call to c.work, and the caller must
+// call c.work.Done.
 func (c *Client) admit(ctx context.Context, key string, s *settings) error {
 	if err := s.validateKey(key); err != nil {
 		return err
@@ -58,7 +59,10 @@ func (c *Client) admit(ctx context.Context, key string, s *settings) error {
 	if s.shared && !c.locker.Capabilities().Shared {
 		return fmt.Errorf("%w: the %s backend has no shared locks", errors.ErrUnsupported, c.backend())
 	}
-	if s.shared || !s.noWait && s.permits <= 1 {
+	// A nested call would wait for its own lock, unless it does not wait or can take another permit.
+	// A nested reader is always refused, because a writer may be queued between the two.
+	waitsForOnlySlot := !s.noWait && s.permits <= 1
+	if waitsForOnlySlot || s.shared {
 		if outer := c.enclosing(ctx, key); outer != nil {
 			return fmt.Errorf("%w: %w", errNested, outer.heldError())
 		}
@@ -70,6 +74,7 @@ func (s *settings) request(key, id string) Request {
 	return Request{Key: key, ID: id, TTL: s.ttl, NoWait: s.noWait, NoExtend: s.noHeartbeat, Shared: s.shared, Holder: s.holder}
 }
 
+// validateKey checks that the key makes a valid request, also with the longest slot suffix.
 func (s *settings) validateKey(key string) error {
 	if err := s.request(key, "id").Validate(); err != nil {
 		return err
@@ -80,10 +85,11 @@ func (s *settings) validateKey(key string) error {
 	return nil
 }
 
-// await makes one attempt, or repeats it during an outage if the caller has set a wait.
+// await gets the lock or a permit. It retries during an outage if the caller has set a wait.
 func (c *Client) await(ctx context.Context, key string, s *settings) (l *Lock, err error) {
 	wait := within(ctx, c.ctx, s.wait)
 	defer wait.end()
+	outlastsOutage := s.wait != 0 && !s.noWait
 	for failures := 0; ; failures++ {
 		switch {
 		case s.permits <= 1:
@@ -96,7 +102,8 @@ func (c *Client) await(ctx context.Context, key string, s *settings) (l *Lock, e
 		if err == nil {
 			return l, nil
 		}
-		if s.wait == 0 || s.noWait || !errors.Is(err, ErrUnavailable) || !pause(wait, failures) {
+		retry := outlastsOutage && errors.Is(err, ErrUnavailable)
+		if !retry || !pause(wait, failures) {
 			return nil, c.waitError(wait, key, err)
 		}
 	}
@@ -118,29 +125,39 @@ func (c *Client) attempt(ctx, wait context.Context, name string, slot int, s *se
 	l := newLock(ctx, c, s, req, turn)
 	l.key, l.slot = name, slot
 	req.Lost = l.lostByBackend
-	start := time.Now()
-	granted, err := c.obtain(wait, l, req)
+
+	sent := time.Now()
+	before := c.clock.Now()
+	lease, err := c.locker.Acquire(wait, req)
+	granted := err == nil
+	if granted {
+		err = l.confirm(wait, lease, before)
+	}
 	if err == nil {
 		c.outage.record(nil)
 		return l, nil
 	}
 
-	hung := time.Since(start) > pace.Silence && !errors.Is(err, ErrHeld)
-	if hung && errors.Is(err, context.DeadlineExceeded) {
-		err = unavailable(err) // a wait that had a reply would match ErrHeld
+	// A wait that had any reply would match ErrHeld.
+	silent := time.Since(sent) > pace.Silence && !errors.Is(err, ErrHeld)
+	if silent && errors.Is(err, context.DeadlineExceeded) {
+		err = unavailable(err)
 	}
 	err = markOutage(err)
 	c.outage.record(err)
-	switch { // before the withdrawal, which is slow during an outage
-	case turn && hung && wait.Err() == nil:
-		c.queue.disperse(key)
-	case turn:
-		c.queue.pass(key)
+
+	// The turn is passed on before the withdrawal, which is slow during an outage.
+	if turn {
+		backendGaveUp := silent && wait.Err() == nil
+		if backendGaveUp {
+			c.queue.disperse(key)
+		} else {
+			c.queue.pass(key)
+		}
 	}
-	refused := errors.Is(err, ErrRefused) && refuses(c.locker) || s.noWait && isPlainlyHeld(err) && wait.Err() == nil
-	if granted || !refused {
-		class := cleanupClass{shard: c.renewer.shard(Lease{Key: req.Key, ID: req.ID})}
-		c.cleanups.add(ctx, class, s.releaseTimeout, func(ctx context.Context) { c.withdraw(ctx, req, s) })
+	if granted || !c.isDefiniteRefusal(wait, err, s) {
+		shard := c.renewer.shard(Lease{Key: req.Key, ID: req.ID})
+		c.withdraw(ctx, req, shard, s)
 	}
 	return nil, err
 }
@@ -149,20 +166,16 @@ func (c *Client) attempt(ctx, wait context.Context, name string, slot int, s *se
 // caller sends its request without the turn.
 func (c *Client) takeTurn(wait context.Context, key string, s *settings) (bool, error) {
 	if s.noWait {
-		turn, holder := c.queue.try(key, s.shared)
-		if holder != nil && holder.Err() != nil { // it expired while the process was stopped
-			turn, holder = c.queue.try(key, s.shared)
-		}
-		if holder != nil {
-			return false, holder.heldError()
-		}
-		return turn, nil
+		return c.tryTurn(key, s.shared)
 	}
 	turn, err := c.queue.take(wait, key, s.shared)
 	if err == nil {
 		return turn, nil
 	}
-	switch holder := c.queue.holderOf(key, anyLock); {
+
+	// The wait has ended in the queue, so only a holder in this process can say why.
+	holder := c.queue.holderOf(key, anyLock)
+	switch {
 	case holder == nil:
 		return false, err
 	case holder.renewalsFail():
@@ -172,39 +185,27 @@ func (c *Client) takeTurn(wait context.Context, key string, s *settings) (bool, 
 	}
 }
 
-// obtain gets a lease for l from the backend. It reports whether one was granted, even if it could
-// not be used.
-func (c *Client) obtain(wait context.Context, l *Lock, req Request) (granted bool, err error) {
-	before := c.clock.Now()
-	lease, err := c.locker.Acquire(wait, req)
-	if err != nil {
-		return false, err
+// tryTurn is takeTurn for a call that does not wait. It fails if a lock of this Client excludes the call.
+func (c *Client) tryTurn(key string, shared bool) (bool, error) {
+	turn, holder := c.queue.try(key, shared)
+	// If the holder expired while the process was stopped, Err ends it, which frees its turn.
+	holderEnded := holder != nil && holder.Err() != nil
+	if holderEnded {
+		turn, holder = c.queue.try(key, shared)
 	}
-	return true, c.confirm(wait, l, lease, before)
+	if holder != nil {
+		return false, holder.heldError()
+	}
+	return turn, nil
 }
 
-// confirm activates l with a lease whose request began at before. It renews the lease first if
-// little of it is known to be left.
-func (c *Client) confirm(wait context.Context, l *Lock, lease Lease, before clock.Reading) (err error) {
-	after := c.clock.Now()
-	// Start cannot be used if the machine was suspended during the call, or may have been between
-	// Start and the call. And a lease that aged during the wait may leave little before the margin.
-	suspect := after.Parted(before) || before.Mono.Sub(lease.Start) > margin(lease.TTL)
-	aged := l.settings.margin > 0 && after.Mono.Sub(lease.Start) > (lease.TTL-l.settings.margin)/2
-	if suspect || aged {
-		before = after
-		lease, err = c.locker.Extend(wait, lease)
-		after = c.clock.Now()
-		switch {
-		case errors.Is(err, ErrLost):
-			return unavailable(fmt.Errorf("the server did not confirm the grant: %v", err)) //nolint:errorlint // Acquire never returns ErrLost
-		case err != nil:
-			return err
-		case after.Parted(before):
-			return errSuspended
-		}
+// isDefiniteRefusal reports whether err shows that a request has left nothing at the server.
+func (c *Client) isDefiniteRefusal(wait context.Context, err error, s *settings) bool {
+	if errors.Is(err, ErrRefused) && refuses(c.locker) {
+		return true
 	}
-	return l.grant(lease, before, after)
+	// A request that waited or was interrupted may still be queued at the server.
+	return s.noWait && isPlainlyHeld(err) && wait.Err() == nil
 }
 
 // isPlainlyHeld reports whether err says only that the key is held. If ErrHeld is wrapped, the request
@@ -218,27 +219,33 @@ func isPlainlyHeld(err error) bool {
 
 // waitError makes the error of a failed wait match the reason why the wait ended.
 func (c *Client) waitError(wait context.Context, key string, err error) error {
-	over := wait.Err()
-	if errors.Is(over, context.DeadlineExceeded) {
+	waitErr := wait.Err()
+	if errors.Is(waitErr, context.DeadlineExceeded) {
 		err = c.outage.explain(err)
 	}
-	switch {
-	case over == nil:
-	case context.Cause(wait) == ErrClosed: //nolint:errorlint // the cause that Close sets
-		return &Error{Op: "acquire", Key: key, Err: ErrClosed}
-	case !errors.Is(err, over):
-		err = fmt.Errorf("%w: %w", over, err)
+	if waitErr != nil {
+		if context.Cause(wait) == ErrClosed { //nolint:errorlint // the cause that Close sets
+			return &Error{Op: "acquire", Key: key, Err: ErrClosed}
+		}
+		if !errors.Is(err, waitErr) {
+			err = fmt.Errorf("%w: %w", waitErr, err)
+		}
 	}
-	if _, ok := errors.AsType[*Error](err); ok || errors.Is(err, ErrHeld) && over == nil {
+	_, wrapped := errors.AsType[*Error](err)
+	onlyHeld := waitErr == nil && errors.Is(err, ErrHeld)
+	if wrapped || onlyHeld {
 		return err
 	}
 	return &Error{Op: "acquire", Key: key, Err: err}
 }
 
-// withdraw undoes a request whose outcome is unknown.
-func (c *Client) withdraw(ctx context.Context, req Request, s *settings) {
-	if err := c.release(ctx, Lease{Key: req.Key, ID: req.ID}, s); err != nil && !errors.Is(err, ErrLost) {
-		s.logger.WarnContext(ctx, "could not withdraw a failed acquire; any lock it was granted will expire",
-			"key", req.Key, "error", err)
-	}
+// withdraw undoes a request whose outcome is unknown, in the background.
+func (c *Client) withdraw(ctx context.Context, req Request, shard string, s *settings) {
+	c.cleanups.add(ctx, cleanupClass{shard: shard}, s.releaseTimeout, func(ctx context.Context) {
+		err := c.releaseLease(ctx, Lease{Key: req.Key, ID: req.ID}, s)
+		if err != nil && !errors.Is(err, ErrLost) {
+			s.logger.WarnContext(ctx, "could not withdraw a failed acquire; any lock it was granted will expire",
+				"key", req.Key, "error", err)
+		}
+	})
 }

@@ -24,13 +24,14 @@ func (l *Lock) Bind(ctx context.Context) (context.Context, context.CancelFunc) {
 // lockContext is a context that ends with a lock.
 type lockContext struct {
 	context.Context
-	lock *Lock
+	lock *Lock // the lock that it ends with
 
 	// These are set only by Bind.
-	parent context.Context
-	cancel context.CancelCauseFunc
+	parent context.Context         // the context that was passed to Bind
+	cancel context.CancelCauseFunc // cancels the embedded Context
 }
 
+// Err reads the clock, so that it is correct even if the lock's timer has not fired yet.
 func (c *lockContext) Err() error {
 	end := c.lock.Err() // ends the lock if its deadline has passed
 	if c.parent != nil {
@@ -60,7 +61,8 @@ func (c *lockContext) Value(key any) any {
 func (c *Client) enclosing(ctx context.Context, key string) *Lock {
 	for ctx != nil {
 		outer, ok := ctx.Value(lockContextKey{}).(*lockContext)
-		if !ok || outer.Done() != ctx.Done() {
+		endsWithOuter := ok && outer.Done() == ctx.Done()
+		if !endsWithOuter {
 			break
 		}
 		if outer.lock.client == c && outer.lock.Key() == key {

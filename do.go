@@ -87,8 +87,10 @@ func (l *Lock) run(ctx context.Context, work func(context.Context, *Lock) error)
 	err = errPanicked // unless work returns
 	defer func() {    // runs even if work panics
 		cancel()
-		if lost := l.finish(ctx, err); lost != nil {
-			err = &DoError{Lost: lost, Work: err, Compensation: l.compensate(ctx, lost, err, []*Lock{l})}
+		lost := l.finish(ctx, err)
+		if lost != nil {
+			compensation := l.compensate(ctx, lost, err, []*Lock{l})
+			err = &DoError{Lost: lost, Work: err, Compensation: compensation}
 		}
 	}()
 	return work(workCtx, l)

@@ -51,15 +51,15 @@ func (l *Lock) Detach(ctx context.Context, d time.Duration) (Ticket, error) {
 	if err := cmp.Or(l.checkDetachable(), to.Validate()); err != nil {
 		return "", &Error{Op: "detach", Key: l.Key(), Backend: l.client.backend(), Err: err}
 	}
-	first := false
-	err := l.finishWith(nil, func() error {
-		first = true
+	endedHere := false
+	err := l.endOnce(nil, func() error {
+		endedHere = true
 		return l.leaveTo(ctx, to)
 	})
 	switch {
 	case err != nil:
 		return "", err
-	case !first:
+	case !endedHere: // an earlier Release or Detach succeeded
 		return "", &Error{Op: "detach", Key: l.Key(), Err: fmt.Errorf("%w: %w", ErrReleased, ErrLost)}
 	}
 	return Ticket(ticket.Fields{Key: to.Key, Token: l.Token(), ID: ticket.ID(to.ID)}.String()), nil
@@ -84,25 +84,25 @@ func (l *Lock) checkDetachable() error {
 
 var errNoTransfers = fmt.Errorf("%w: the backend, or a wrapper around it, cannot hand locks over", errors.ErrUnsupported)
 
-// leaveTo gives the lease of a lock that has ended to the request of a ticket.
+// leaveTo gives the lease of a lock in stateReleasing to the request of a ticket.
 func (l *Lock) leaveTo(ctx context.Context, to Request) error {
 	c, s := l.client, l.settings
 	bounded := within(context.WithoutCancel(ctx), nil, s.releaseTimeout)
 	defer bounded.end()
-	err := l.quiet(bounded)
+	err := l.stopRenewals(bounded)
 	if err == nil {
 		_, err = c.transfer(bounded, l.lease, to, s)
 	}
 	if err == nil {
-		l.gone()
+		l.forget()
 		return nil
 	}
 
 	// Either request may hold the key, and nobody will use it.
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	c.cleanups.add(ctx, cleanupClass{shard: l.shard}, s.releaseTimeout, func(ctx context.Context) { c.withdraw(ctx, to, s) })
-	l.cleanUp()
+	c.withdraw(ctx, to, l.shard, s)
+	l.startCleanup()
 	if errors.Is(err, ErrLost) {
 		return &LostError{Key: l.Key(), Token: l.Token(), Reason: ReasonTaken}
 	}
@@ -157,7 +157,8 @@ func (c *Client) attach(ctx context.Context, op Operation, t Ticket, s *settings
 }
 
 func (c *Client) checkAttachable(key string, s *settings) error {
-	switch _, slot := splitSlotKey(key); {
+	_, slot := splitSlotKey(key)
+	switch {
 	case c.transferer() == nil:
 		return errNoTransfers
 	case s.shared:
@@ -186,7 +187,7 @@ func (c *Client) takeOver(ctx context.Context, t ticket.Fields, s *settings) (*L
 	before := c.clock.Now()
 	lease, err := c.transfer(wait, Lease{Key: t.Key, ID: string(t.ID), Token: t.Token}, req, s)
 	if err == nil {
-		err = c.confirm(wait, l, lease, before)
+		err = l.confirm(wait, lease, before)
 	}
 	if err == nil {
 		return l, nil
@@ -217,23 +218,25 @@ const maxTransferErrors = 3
 
 // transfer repeats a Transfer until its outcome is known or ctx is done.
 func (c *Client) transfer(ctx context.Context, from Lease, to Request, s *settings) (Lease, error) {
-	for try, others := 0, 0; ; try++ {
-		call := within(ctx, nil, s.releaseTimeout/3)
+	otherErrors := 0
+	for retries := 0; ; retries++ {
+		call := within(ctx, nil, s.releaseTimeout/attemptsPerTimeout)
 		lease, err := c.transferer().Transfer(call, from, to)
 		call.end()
-		if err == nil || errors.Is(err, ErrLost) || errors.Is(err, ErrClosed) || errors.Is(err, errors.ErrUnsupported) {
+		if isFinalResult(err) {
 			return lease, err
 		}
 		if errors.Is(err, context.DeadlineExceeded) {
 			err = unavailable(err)
 		}
-		if err = markOutage(err); !errors.Is(err, ErrUnavailable) {
-			others++
+		err = markOutage(err)
+		if !errors.Is(err, ErrUnavailable) {
+			otherErrors++
 		}
-		if others == maxTransferErrors {
+		if otherErrors == maxTransferErrors {
 			return Lease{}, err
 		}
-		if !pause(ctx, try) {
+		if !pause(ctx, retries) {
 			return Lease{}, fmt.Errorf("%w: %w", ctx.Err(), err)
 		}
 	}
@@ -243,13 +246,13 @@ func (c *Client) transfer(ctx context.Context, from Lease, to Request, s *settin
 // for the ticket repeats the request, because it may already hold the key.
 type unsettled struct {
 	mu       sync.Mutex
-	byTicket map[ticket.Fields]unsettledRequest
-	sweepAt  int // the size at which requests whose lease has expired are dropped
+	byTicket map[ticket.Fields]unsettledRequest // the latest request for each ticket
+	sweepAt  int                                // the size at which requests whose lease has expired are dropped
 }
 
 type unsettledRequest struct {
-	id      ticket.ID
-	expires time.Time
+	id      ticket.ID // the request's ID
+	expires time.Time // when any lease that it was granted has run out
 }
 
 // take returns the ID with which to attach t. No other call gets the same one meanwhile.
@@ -264,6 +267,8 @@ func (u *unsettled) take(t ticket.Fields) ticket.ID {
 	return earlier.id
 }
 
+// put remembers a request for ttl. It sweeps each time the map has doubled, which keeps the cost of a
+// call constant on average.
 func (u *unsettled) put(t ticket.Fields, id ticket.ID, ttl time.Duration) {
 	u.mu.Lock()
 	defer u.mu.Unlock()

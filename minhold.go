@@ -25,54 +25,75 @@ func WithMinHold(d time.Duration) Option {
 	return nonNegative("WithMinHold", d, func(s *settings) { s.minHold = d })
 }
 
+// minHoldRetryDivisor divides the renewal period into the delay after a failed renewal of a minimum
+// hold. About 16 retries then fit into the rest of the lease.
+const minHoldRetryDivisor = 8
+
 // keepFor postpones the release of a lock that has been held for less than minHold, and reports
-// whether it did. The lock has ended, so nothing else writes l.lease. If quiet is true, its renewals
-// have all returned.
-func (l *Lock) keepFor(ctx context.Context, minHold time.Duration, quiet bool) bool {
+// whether it did. The lock is in stateReleasing, so nothing else writes l.lease.
+func (l *Lock) keepFor(ctx context.Context, minHold time.Duration, renewalsStopped bool) bool {
 	now := l.client.clock.Now()
-	rest := minHold - l.held(now)
+	rest := minHold - l.hold.elapsed(now)
 	if rest <= 0 {
 		return false
 	}
 	until := now.Mono.Add(rest)
-	// A stray renewal could arrive after a long lease was granted, and shorten it to one TTL.
-	if l.expiry().Before(until) && quiet && !l.stray && !l.client.freesOnDisconnect() {
-		_ = l.prolong(ctx, min(max(rest, MinTTL), MaxTTL)) // if the backend refuses, renew instead
+	if l.expiresBefore(until) && l.canUseLongLease(renewalsStopped) {
+		ttl := min(max(rest, MinTTL), MaxTTL)
+		_ = l.prolong(ctx, ttl) // if the backend refuses, renew instead
 	}
 	l.mu.Lock()
 	l.passTurn()
 	l.mu.Unlock()
-	if l.expiry().Before(until) {
-		l.client.work.Go(func() { l.renewUntil(until) })
+	if l.expiresBefore(until) {
+		l.client.work.Go(func() {
+			defer l.releaseAt(until)
+			l.renewUntil(until)
+		})
 	} else {
 		l.releaseAt(until)
 	}
 	return true
 }
 
-// renewUntil renews a released lock until its lease reaches the given time or the Client closes.
+func (l *Lock) expiresBefore(t time.Time) bool { return l.expiry().Before(t) }
+
+// canUseLongLease reports whether one long lease can cover the rest of the minimum hold.
+func (l *Lock) canUseLongLease(renewalsStopped bool) bool {
+	// An earlier renewal could arrive after the long lease was granted, and shorten it to one TTL.
+	// Once renewals have stopped, nothing writes l.renewals.
+	if !renewalsStopped || l.renewals.stray {
+		return false
+	}
+	return !l.client.freesOnDisconnect() // Close would have to wait for the whole lease
+}
+
+// renewUntil renews a released lock until its lease reaches the given time, the lease is lost, or the
+// Client closes.
 func (l *Lock) renewUntil(until time.Time) {
-	defer l.releaseAt(until)
-	period := l.lease.TTL / 3
+	period := l.lease.TTL / renewalsPerTTL
 	delay := time.Until(l.lease.Start.Add(period))
-	for l.expiry().Before(until) && pace.Sleep(l.client.closing, delay) {
+	for l.expiresBefore(until) {
+		if !pace.Sleep(l.client.closing, delay) {
+			return
+		}
 		call := within(context.WithoutCancel(l.ctx), l.client.closing, period)
 		err := l.prolong(call, l.lease.TTL)
 		call.end()
 		switch {
 		case err == nil:
 			delay = period
-		case errors.Is(err, ErrLost), time.Now().After(l.expiry()):
+		case errors.Is(err, ErrLost), l.expiresBefore(time.Now()):
 			l.settings.logger.WarnContext(l.ctx, "lock lost during its minimum hold",
 				"key", l.Key(), "token", l.Token(), "error", err)
 			return
 		default:
-			delay = period / 8
+			delay = period / minHoldRetryDivisor
 		}
 	}
 }
 
-// prolong extends the lease of a released lock.
+// prolong extends the lease of a released lock to ttl from now.
 func (l *Lock) prolong(ctx context.Context, ttl time.Duration) error {
 	lease := l.lease
 	lease.TTL = ttl
@@ -82,42 +103,36 @@ func (l *Lock) prolong(ctx context.Context, ttl time.Duration) error {
 	}
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	l.lease.Start, l.lease.TTL, l.lease.State = lease.Start, lease.TTL, lease.State
+	l.updateLease(lease)
 	return nil
 }
 
-// expiry returns the earliest time at which the server can expire the lease.
-func (l *Lock) expiry() time.Time { return l.lease.Start.Add(l.lease.TTL) }
-
-// releaseAt schedules the release for the given time, or for the lease's expiry if that is earlier.
+// releaseAt moves the lock to stateMinHold. It schedules the release for the given time, or for the
+// lease's expiry if that is earlier.
 func (l *Lock) releaseAt(at time.Time) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if l.expiry().Before(at) {
+	if l.expiresBefore(at) {
 		at = l.expiry()
 	}
-	l.cleanAt = at
-	l.timer.Reset(time.Until(at))
+	l.state = stateMinHold
+	l.scheduleCleanup(at, time.Now())
 	if l.client.ctx.Err() != nil { // Close or Shutdown saw this lock before it was scheduled
 		l.leaveToServer()
 	}
 }
 
-// inMinHold reports whether releaseAt has scheduled the release. The caller holds l.mu.
-func (l *Lock) inMinHold() bool {
-	return errors.Is(l.end, ErrReleased) && !l.cleanAt.IsZero() && !l.cleaning
-}
-
-// leaveToServer cancels the scheduled release and lets the lease expire, so that Close need not wait.
-// It does nothing if the release is due, or if closing the connection would free the lock.
-// The caller holds l.mu.
+// leaveToServer cancels the scheduled release of a lock in stateMinHold and lets the lease expire, so
+// that Close need not wait. It does nothing if the release is due, or if closing the connection would
+// free the lock. The caller holds l.mu.
 func (l *Lock) leaveToServer() {
-	if due := !time.Now().Before(l.cleanAt); due || l.client.freesOnDisconnect() {
+	due := !time.Now().Before(l.cleanAt)
+	if due || l.client.freesOnDisconnect() {
 		return
 	}
-	l.cleaning = true
+	l.state = stateCleaning
 	l.timer.Stop()
-	l.client.work.Go(l.gone)
+	l.client.work.Go(l.forget)
 }
 
 func (c *Client) freesOnDisconnect() bool {

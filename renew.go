@@ -11,19 +11,30 @@ import (
 	"github.com/locker/locker/internal/renewal"
 )
 
+// renewalsPerTTL is how often a lease is renewed by default. The first attempt is then followed by
+// two thirds of the TTL for retries.
+const renewalsPerTTL = 3
+
+// maxReporting bounds the goroutines that a blocked observer or logger can accumulate.
+const maxReporting = 1024
+
+// renewalStatus records how a Lock's renewals have gone.
+type renewalStatus struct {
+	failed bool // a renewal has failed since the last success
+	warned bool // the warning has run since the last success
+	stray  bool // some renewal did not succeed, and may still reach the server; never reset
+}
+
 // renewer sends the requests that a Client's scheduler asks for, and applies their results to the
 // locks. Nothing calls the scheduler while it holds a Lock's mutex, so an expiry never waits for it.
 type renewer struct {
 	*renewal.Scheduler[*Lock]
-	client  *Client
+	client  *Client       // whose locks it renews
 	batches BatchExtender // nil if each lease needs its own call
 	shards  Sharder       // nil if all leases are on one shard
 
 	reporting atomic.Int32 // goroutines that are passing results to an observer or logger
 }
-
-// maxReporting bounds the goroutines that a blocked observer or logger can accumulate.
-const maxReporting = 1024
 
 func newRenewer(c *Client) *renewer {
 	r, limit := &renewer{client: c}, 1
@@ -37,8 +48,8 @@ func newRenewer(c *Client) *renewer {
 	return r
 }
 
-// shard must not be called with a Lock's mutex held, because a backend may hold its own while it
-// calls Request.Lost.
+// shard returns the shard of a lease. It must not be called with a Lock's mutex held, because a
+// backend may hold its own while it calls Request.Lost.
 func (r *renewer) shard(lease Lease) string {
 	if r.shards == nil {
 		return ""
@@ -46,35 +57,47 @@ func (r *renewer) shard(lease Lease) string {
 	return r.shards.Shard(lease)
 }
 
-// attempt is one lock's part of a request.
-type attempt struct {
-	lock     *Lock
-	deadline time.Time     // in force when the attempt began; a later reply does not count
-	late     time.Duration // how long the renewal had been due
-	fresh    Lease
-	shard    string // of fresh
-	err      error
-	outcome  renewal.Outcome
+// renewalAttempt is one lock's part of a request.
+type renewalAttempt struct {
+	lock     *Lock           // the lock to renew
+	deadline time.Time       // in force when the attempt began; a later reply does not count
+	late     time.Duration   // how long the renewal had been due
+	fresh    Lease           // what the backend returned, if err is nil
+	shard    string          // of fresh
+	err      error           // why the attempt failed, or why the lock has ended
+	outcome  renewal.Outcome // for the scheduler; Abandoned unless endAttempt sets another
+}
+
+// renewalCall describes the call to the backend that carried a request's attempts.
+type renewalCall struct {
+	before, after clock.Reading // when it began and returned
+	interrupted   error         // the error of its context when it returned
 }
 
 // send performs req and returns the error of its first lock.
 func (r *renewer) send(req *renewal.Request[*Lock]) error {
-	attempts := make([]attempt, len(req.Values))
-	valid, leases := make([]*attempt, 0, len(attempts)), make([]Lease, 0, len(attempts))
-	before := r.client.clock.Now()
-	var last time.Time
+	attempts := make([]renewalAttempt, len(req.Values))
+	sent := make([]*renewalAttempt, 0, len(attempts)) // those whose lock is still valid
+	leases := make([]Lease, 0, len(attempts))         // and their leases
+	var lastDeadline time.Time
+	call := renewalCall{before: r.client.clock.Now()}
 	for i, l := range req.Values {
 		a := &attempts[i]
-		if lease := l.beginAttempt(a, before); a.err == nil {
-			valid, leases = append(valid, a), append(leases, lease)
-			if a.deadline.After(last) {
-				last = a.deadline
-			}
+		lease := l.beginAttempt(a, call.before)
+		if a.err != nil {
+			continue
+		}
+		sent = append(sent, a)
+		leases = append(leases, lease)
+		if a.deadline.After(lastDeadline) {
+			lastDeadline = a.deadline
 		}
 	}
-	ctx, cancel := context.WithDeadline(req.Context, last)
-	r.extend(ctx, leases, valid)
-	after, interrupted := r.client.clock.Now(), ctx.Err()
+
+	ctx, cancel := context.WithDeadline(req.Context, lastDeadline)
+	r.extend(ctx, leases, sent)
+	call.after = r.client.clock.Now()
+	call.interrupted = ctx.Err()
 	cancel()
 
 	results := make([]renewal.Result, len(attempts))
@@ -83,35 +106,17 @@ func (r *renewer) send(req *renewal.Request[*Lock]) error {
 		if a.err == nil {
 			a.shard = r.shard(a.fresh)
 		}
-		results[i].Term = a.lock.endAttempt(a, interrupted, before, after)
-		results[i].Outcome = a.outcome
+		results[i] = a.lock.endAttempt(a, call)
 	}
 	r.Finish(req, results) // first, so that a slow observer or logger does not hold up renewals
-
-	defer r.reporting.Add(-1)
-	if r.reporting.Add(1) > maxReporting {
-		return attempts[0].err
-	}
-	if req.Behind > 0 {
-		req.Values[0].settings.logger.WarnContext(ctx,
-			"renewals are falling behind; hold fewer locks, raise the TTL or check the server", "late", req.Behind)
-	}
-	for _, a := range valid {
-		l := a.lock
-		if !errors.Is(interrupted, context.Canceled) && !errors.Is(a.err, ErrReleased) {
-			l.observe(Event{Kind: EventRenew, Duration: after.Mono.Sub(before.Mono), Late: a.late, Err: a.err})
-		}
-		if a.outcome == renewal.Failed {
-			l.settings.logger.WarnContext(ctx, "renewal failed", "key", l.Key(), "token", l.Token(), "deadline", a.deadline, "error", a.err)
-		}
-	}
+	r.report(ctx, req, sent, call)
 	return attempts[0].err
 }
 
 // extend calls the backend and stores each lease's result in its attempt.
-func (r *renewer) extend(ctx context.Context, leases []Lease, attempts []*attempt) {
+func (r *renewer) extend(ctx context.Context, leases []Lease, attempts []*renewalAttempt) {
 	switch len(leases) {
-	case 0:
+	case 0: // every lock has ended
 	case 1:
 		attempts[0].fresh, attempts[0].err = r.client.locker.Extend(ctx, leases[0])
 	default:
@@ -126,66 +131,129 @@ func (r *renewer) extend(ctx context.Context, leases []Lease, attempts []*attemp
 	}
 }
 
-// beginAttempt returns the lease to renew. It sets a.err if the lock has ended.
-func (l *Lock) beginAttempt(a *attempt, now clock.Reading) Lease {
+// report passes the results of a request to the observers and loggers, unless they are blocked.
+func (r *renewer) report(ctx context.Context, req *renewal.Request[*Lock], sent []*renewalAttempt, call renewalCall) {
+	reporting := r.reporting.Add(1)
+	defer r.reporting.Add(-1)
+	if reporting > maxReporting {
+		return
+	}
+	if req.Behind > 0 {
+		req.Values[0].settings.logger.WarnContext(ctx,
+			"renewals are falling behind; hold fewer locks, raise the TTL or check the server", "late", req.Behind)
+	}
+	took := call.after.Mono.Sub(call.before.Mono)
+	canceled := errors.Is(call.interrupted, context.Canceled)
+	for _, a := range sent {
+		l := a.lock
+		noLongerWanted := canceled || errors.Is(a.err, ErrReleased)
+		if !noLongerWanted {
+			l.observe(Event{Kind: EventRenew, Duration: took, Late: a.late, Err: a.err})
+		}
+		if a.outcome == renewal.Failed {
+			l.settings.logger.WarnContext(ctx, "renewal failed", "key", l.Key(), "token", l.Token(), "deadline", a.deadline, "error", a.err)
+		}
+	}
+}
+
+// beginAttempt fills in a, and returns the lease to renew. It sets a.err if the lock has ended.
+func (l *Lock) beginAttempt(a *renewalAttempt, now clock.Reading) Lease {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	a.lock, a.err = l, l.check(now)
-	a.deadline = l.deadline
+	l.loseIfDue(now)
+	a.lock = l
+	a.err = l.end
+	a.deadline = l.validity.deadline
 	if term := l.term(); term.Interval > 0 {
 		a.late = max(now.Mono.Sub(term.Start)-term.Interval, 0)
 	}
 	return l.lease
 }
 
-// endAttempt applies the backend's result to the lock, sets a.err and a.outcome, and returns the
-// lock's term. Interrupted is the error of the call's context.
-func (l *Lock) endAttempt(a *attempt, interrupted error, before, after clock.Reading) renewal.Term {
-	if interrupted == nil && !after.Mono.Before(a.deadline) {
-		interrupted = context.DeadlineExceeded
+// endAttempt applies the backend's result to the lock, and sets a.err and a.outcome to their final values.
+func (l *Lock) endAttempt(a *renewalAttempt, call renewalCall) renewal.Result {
+	// A batch runs until its last deadline, but for this lock the call ended at its own.
+	pastDeadline := !call.after.Mono.Before(a.deadline)
+	if call.interrupted == nil && pastDeadline {
+		call.interrupted = context.DeadlineExceeded
 	}
 	if a.err == nil {
-		a.err = interrupted
+		a.err = call.interrupted // a success does not count after an interruption
 	}
+
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	l.stray = l.stray || a.err != nil
+	if a.err != nil {
+		l.renewals.stray = true
+	}
+	l.loseIfDue(l.client.clock.Now())
+	if l.state == stateValid { // even a successful renewal cannot revive an ended lock
+		l.applyAttempt(a, call)
+		l.loseIfDue(call.after) // the new lease may be shorter than the old one
+	}
+	if l.state == stateValid {
+		l.resetTimer(call.after)
+	} else {
+		a.err = l.end
+	}
+	return renewal.Result{Outcome: a.outcome, Term: l.term()}
+}
+
+// applyAttempt updates a valid lock with the result of a renewal. The caller holds l.mu.
+func (l *Lock) applyAttempt(a *renewalAttempt, call renewalCall) {
+	superseded := call.before.Mono.Before(l.lease.Start) // a later attempt has succeeded
 	switch {
-	case l.check(l.client.clock.Now()) != nil: // even a successful renewal cannot revive an ended lock
 	case errors.Is(a.err, ErrLost):
 		a.outcome = renewal.Lost
-		l.lose(ReasonTaken, after)
-	case a.err == nil && after.Parted(before):
-		a.outcome, a.err = renewal.Repeat, errSuspended
+		l.lose(ReasonTaken, call.after)
+	case a.err == nil && call.after.Parted(call.before):
+		a.outcome = renewal.Repeat
+		a.err = errSuspended
 	case a.err == nil:
 		a.outcome = renewal.Renewed
-		if a.fresh.Start.After(l.lease.Start) {
+		if a.fresh.Start.After(l.lease.Start) { // replies can arrive out of order
 			l.shard = a.shard
-			l.accept(a.fresh, before, after)
+			l.accept(a.fresh, call.before, call.after)
 		}
-	case interrupted == nil && !before.Mono.Before(l.lease.Start): // no later attempt has succeeded
-		a.outcome, l.failed = renewal.Failed, true
+	case call.interrupted != nil, superseded:
+		a.outcome = renewal.Abandoned
+	default:
+		a.outcome = renewal.Failed
+		l.renewals.failed = true
 	}
-	if end := l.check(after); end != nil {
-		a.err = end
-	} else {
-		l.timer.Reset(l.untilNext(after))
-	}
-	return l.term()
 }
 
 // term describes the current lease to the scheduler. The caller holds l.mu.
 func (l *Lock) term() renewal.Term {
-	t := renewal.Term{Start: l.lease.Start, Deadline: l.deadline, Shard: l.shard}
-	t.Period = max(l.lease.TTL-l.settings.margin, MinTTL) / 3
-	switch h := l.settings.heartbeat; {
-	case l.settings.noHeartbeat:
-	case h > 0 && h < l.lease.TTL:
-		t.Interval = h
+	usable := max(l.lease.TTL-l.settings.margin, MinTTL)
+	t := renewal.Term{
+		Start:    l.lease.Start,
+		Deadline: l.validity.deadline,
+		Period:   usable / renewalsPerTTL,
+		Shard:    l.shard,
+	}
+	heartbeat := l.settings.heartbeat
+	heartbeatFits := heartbeat > 0 && heartbeat < l.lease.TTL // the server may have granted another TTL
+	switch {
+	case !l.isRenewed():
+		t.Interval = 0
+	case heartbeatFits:
+		t.Interval = heartbeat
 	default:
 		t.Interval = t.Period
 	}
 	return t
+}
+
+// isRenewed reports whether the lock has a heartbeat, which would notice if it were revoked.
+func (l *Lock) isRenewed() bool { return !l.settings.noHeartbeat }
+
+// renewalsFail reports whether the latest renewal has failed or is overdue.
+func (l *Lock) renewalsFail() bool {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	overdue := l.isRenewed() && !time.Now().Before(l.term().Overdue())
+	return l.renewals.failed || overdue
 }
 
 // Extend renews the lock now, in addition to any automatic renewal. If the lock was lost or
@@ -201,7 +269,8 @@ func (l *Lock) Extend(ctx context.Context) error {
 		if req == nil { // the lock has ended
 			break
 		}
-		if err = l.client.renewer.send(req); err == nil {
+		err = l.client.renewer.send(req)
+		if err == nil {
 			return nil
 		}
 		if !errors.Is(err, errSuspended) {

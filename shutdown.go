@@ -20,7 +20,7 @@ func (c *Client) Shutdown(ctx context.Context) error {
 	locks := c.refuse()
 	for _, l := range locks {
 		l.mu.Lock()
-		if l.inMinHold() {
+		if l.state == stateMinHold {
 			l.leaveToServer()
 		}
 		l.mu.Unlock()
@@ -50,7 +50,8 @@ func (c *Client) Shutdown(ctx context.Context) error {
 // Close waits for the Client's goroutines and callbacks, so a callback must not call it. It closes the
 // Locker only if Open created it. A second Close waits for the first and returns nil.
 func (c *Client) Close() error {
-	if c.closed.Swap(true) {
+	alreadyClosed := c.closed.Swap(true)
+	if alreadyClosed {
 		<-c.done
 		return nil
 	}
@@ -77,19 +78,19 @@ func (c *Client) refuse() []*Lock {
 	return slices.Collect(maps.Keys(c.locks))
 }
 
-// close ends the lock because the Client is closing.
+// close ends the lock and hastens its cleanup, because the Client is closing. It leaves a release or
+// cleanup that is in progress to finish.
 func (l *Lock) close() {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	now := l.client.clock.Now()
-	switch {
-	case l.check(now) == nil:
+	l.loseIfDue(now)
+	switch l.state {
+	case stateValid:
 		l.lose(ReasonClosed, now)
-	case l.inMinHold():
+	case stateLost:
+		l.scheduleCleanup(now.Mono, now.Mono)
+	case stateMinHold:
 		l.leaveToServer()
-	case l.cleanAt.IsZero() || l.cleaning: // a release or cleanup is in progress
-	default:
-		l.cleanAt = now.Mono
-		l.timer.Reset(0)
 	}
 }

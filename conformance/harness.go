@@ -19,8 +19,8 @@ type Harness struct {
 	Open func(ctx context.Context, net *Network) (locker.Locker, error)
 	// TTL is the shortest TTL that the backend enforces precisely. The default is 2 s. It is rounded
 	// up to the backend's MinTTL and Granularity. The duration of the suite grows with it. Some
-	// checks use a TTL of a minute or more, or the backend's longest. That must be at least 15 s and
-	// five times TTL, or else a minute.
+	// checks use a TTL of a minute or more, or the backend's longest. A limit below a minute must
+	// be at least 15 s and five times TTL.
 	TTL time.Duration
 	// AtOnce is the number of checks that run concurrently. The default is 16. A lower value takes
 	// longer but needs fewer connections, because each check opens several Lockers. If it is set,

@@ -41,6 +41,8 @@ var musts = map[string][]must{
 		{"MUST NOT have that method", "unwraps past a key prefix", "inspect"},
 		{"Token MUST be greater", "the same token after an expiry", "tokens-increase"},
 		{"Token MUST be greater", "token reset by a restart", "token-survives-crash"},
+		{"Token MUST be greater", string(tokensCountRequests), "restart-without-data"},
+		{"Token MUST be greater", string(tokensCountPerKey), "long-leases"},
 		{"MUST NOT be granted or queued twice", "every try is a request of its own", "acquire-is-idempotent"},
 		{"Release) MUST NOT be granted or queued", "a request that was over comes back", "acquire-is-idempotent"},
 		{"MUST return an error or queue again", "a lost waiter waits forever", "waiter-loses-session"},
@@ -50,6 +52,7 @@ var musts = map[string][]must{
 		{"repeating it MUST return nil", "a repeated release answered as lost", "ambiguous-release"},
 		{"MUST undo a queued request", "a wait cannot be withdrawn", "withdrawn-while-waiting"},
 		{"MUST undo a queued request", "lock kept on a timed-out wait", "ambiguous-acquire"},
+		{"MUST undo a queued request", string(forgetsWithdrawals), "errors-are-not-answers"},
 		{"MUST retry a Release", "a heartbeat that keeps neighbours alive", "release-lost-in-blip"},
 	},
 	"refusal.go": {
@@ -144,6 +147,9 @@ func plantedPairs(t *testing.T) map[string][]string {
 		bugs[p.check] = append(bugs[p.check], string(p.bug))
 	}
 	for _, p := range plantedStoreBugs {
+		bugs[p.check] = append(bugs[p.check], string(p.bug))
+	}
+	for _, p := range plantedQueueBugs {
 		bugs[p.check] = append(bugs[p.check], string(p.bug))
 	}
 	for _, p := range plantedBatchBugs {

@@ -58,7 +58,7 @@ type queueServer struct {
 	mu      sync.Mutex
 	keys    map[string]*queueKey
 	ended   map[string]bool // the IDs that can have no entry any more; true if it was removed
-	last    uint64          // token
+	last    uint64          // the number of the last request, from which tokens are taken
 	changed chan struct{}   // closed when an entry is removed
 }
 
@@ -119,6 +119,7 @@ func (s *queueServer) watch(req queueRequest, closed <-chan struct{}) {
 func (s *queueServer) apply(req queueRequest) queueReply {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+	s.last++
 	k := s.key(req.Key)
 	i := k.index(req.ID)
 	_, ended := s.ended[req.ID]
@@ -152,9 +153,8 @@ func (s *queueServer) key(name string) *queueKey {
 // issue returns the token of a new entry.
 func (s *queueServer) issue(k *queueKey) uint64 {
 	k.sequence++
-	s.last++
 	switch s.bug {
-	case tokensCountEntries:
+	case tokensCountRequests:
 		return s.last
 	case tokensCountPerKey:
 		return k.sequence

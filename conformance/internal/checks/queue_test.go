@@ -15,12 +15,12 @@ import (
 type queueBug string
 
 const (
-	correctQueue       queueBug = "correct"
-	acceptsAnyTTL      queueBug = "accepts-any-ttl"      // although the server lowers it to maxSession
-	triesStayQueued    queueBug = "tries-stay-queued"    // if the removal fails, and return a plain ErrHeld
-	forgetsWithdrawals queueBug = "forgets-withdrawals"  // of requests whose Acquire failed
-	tokensCountEntries queueBug = "tokens-count-entries" // and start again after a wipe
-	tokensCountPerKey  queueBug = "tokens-count-per-key" // and start again when the server forgets the key
+	correctQueue        queueBug = "correct"
+	acceptsAnyTTL       queueBug = "accepts-any-ttl"       // although the server lowers it to maxSession
+	triesStayQueued     queueBug = "tries-stay-queued"     // if the removal fails, and return a plain ErrHeld
+	forgetsWithdrawals  queueBug = "forgets-withdrawals"   // of requests whose Acquire failed
+	tokensCountRequests queueBug = "tokens-count-requests" // and start again after a wipe
+	tokensCountPerKey   queueBug = "tokens-count-per-key"  // and start again when the server forgets the key
 )
 
 // plantedQueueBugs lists the bugs, a check that must catch each, and its report.
@@ -35,7 +35,7 @@ var plantedQueueBugs = []struct {
 	{triesStayQueued, "errors-are-not-answers", 0, Liveness, "the key stays unavailable"},
 	{forgetsWithdrawals, "errors-are-not-answers", 0, Liveness, "the key stays unavailable"},
 	{forgetsWithdrawals, "refused-wait", 0, Liveness, "is still held"},
-	{tokensCountEntries, "restart-without-data", 0, Fencing, "declares that tokens survive a crash"},
+	{tokensCountRequests, "restart-without-data", 0, Fencing, "declares that tokens survive a crash"},
 	{tokensCountPerKey, "long-leases", 2 * keyRetention, Fencing, "token 1 after token 1"},
 }
 

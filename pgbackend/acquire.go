@@ -10,6 +10,7 @@ import (
 	"github.com/locker/locker"
 	"github.com/locker/locker/internal/backend"
 	"github.com/locker/locker/internal/backend/pgerr"
+	"github.com/locker/locker/internal/pace"
 	"github.com/locker/locker/pgbackend/internal/pool"
 	"github.com/locker/locker/pgbackend/internal/query"
 	"github.com/locker/locker/pgbackend/internal/session"
@@ -26,8 +27,8 @@ const outageTimeout = 10 * time.Second
 type request struct {
 	locker.Request // with the TTL rounded up
 	key            query.Key
-	cancel         context.CancelFunc
-	decided        chan struct{} // closed when no more attempts will be made
+	cancel         context.CancelFunc // stops the attempts
+	decided        chan struct{}      // closed when no more attempts will be made
 
 	err   error  // the result of the latest attempt
 	grant *grant // the latest attempt that was sent; earlier ones have ended
@@ -54,7 +55,7 @@ func (b *Backend) Acquire(ctx context.Context, req locker.Request) (lease locker
 	if err := req.Validate(); err != nil {
 		return lease, wrap("acquire", req.Key, backend.Refused(err))
 	}
-	req.TTL = (max(req.TTL, minTTL) + time.Millisecond - 1).Truncate(time.Millisecond)
+	req.TTL = grantedTTL(req.TTL)
 	err = b.call(ctx, "acquire", req.Key, func(ctx context.Context) (err error) {
 		lease, err = b.acquire(ctx, req)
 		return err
@@ -62,6 +63,13 @@ func (b *Backend) Acquire(ctx context.Context, req locker.Request) (lease locker
 	return lease, err
 }
 
+// grantedTTL rounds a TTL up to one that the backend supports.
+func grantedTTL(ttl time.Duration) time.Duration {
+	ttl = max(ttl, minTTL)
+	return (ttl + granularity - 1).Truncate(granularity)
+}
+
+// acquire has a request served in the background, and waits for the result or for the end of ctx.
 func (b *Backend) acquire(ctx context.Context, req locker.Request) (locker.Lease, error) {
 	began := time.Now()
 	ctx, cancel := context.WithCancel(ctx)
@@ -77,14 +85,16 @@ func (b *Backend) acquire(ctx context.Context, req locker.Request) (locker.Lease
 
 	b.mu.Lock()
 	defer b.mu.Unlock()
+	decided := interrupted == nil
+	endedWithoutReply := ctx.Err() != nil && r.err == nil
 	switch {
 	case b.finished.Has(req.ID):
 		return locker.Lease{}, errWithdrawn
-	case interrupted == nil && r.err == nil:
+	case decided && r.err == nil:
 		return r.grant.lease(), nil
-	case interrupted == nil && errors.Is(r.err, locker.ErrHeld):
+	case decided && errors.Is(r.err, locker.ErrHeld):
 		return locker.Lease{}, r.err
-	case ctx.Err() != nil && r.err == nil && time.Since(began) > time.Second:
+	case endedWithoutReply && time.Since(began) > pace.Silence:
 		err = session.ErrNoReply
 	default:
 		err = cmp.Or(r.err, interrupted)
@@ -101,7 +111,8 @@ func (b *Backend) register(
 ) (r *request, repeated bool, err error) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	switch r = b.requests[req.ID]; {
+	r = b.requests[req.ID]
+	switch {
 	case b.finished.Has(req.ID):
 		return nil, false, errWithdrawn
 	case r != nil && r.Key != req.Key:
@@ -110,7 +121,8 @@ func (b *Backend) register(
 		return r, true, nil
 	}
 	r = &request{Request: req, key: query.KeyOf(b.opts.Prefix, req.Key), cancel: cancel, decided: make(chan struct{})}
-	if !b.gate.Go(func(context.Context) { b.serve(ctx, r) }) {
+	started := b.gate.Go(func(context.Context) { b.serve(ctx, r) })
+	if !started {
 		return nil, false, locker.ErrClosed
 	}
 	b.requests[req.ID] = r
@@ -141,7 +153,9 @@ func (b *Backend) serve(ctx context.Context, r *request) {
 	err := b.obtain(ctx, r)
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	if err == nil || ctx.Err() == nil || r.err == nil { // else keep the reason for the wait
+	interrupted := err != nil && ctx.Err() != nil
+	keepsReason := interrupted && r.err != nil // why it waited says more than that it was interrupted
+	if !keepsReason {
 		r.err = err
 	}
 	r.cancel = func() {} // a held lock must not retain the caller's context
@@ -151,7 +165,9 @@ func (b *Backend) serve(ctx context.Context, r *request) {
 
 // obtain tries the key once, and then waits for it in rounds.
 func (b *Backend) obtain(ctx context.Context, r *request) error {
-	attempt, failures, healthy := b.tryFirst, 0, time.Now()
+	attempt := b.tryFirst
+	failures := 0         // since the server last gave a normal reply
+	healthy := time.Now() // when that was
 	var stale pool.StaleSessions
 	for {
 		err := attempt(ctx, r)
@@ -161,48 +177,75 @@ func (b *Backend) obtain(ctx context.Context, r *request) error {
 		b.mu.Lock()
 		r.err = err
 		b.mu.Unlock()
-		if errors.Is(err, locker.ErrHeld) { // the session works
+		held := errors.Is(err, locker.ErrHeld)
+		if held { // the session works
 			stale = pool.StaleSessions{}
 		}
 
+		sequenceLocked := pgerr.Code(err) == wire.LockNotAvailable
 		switch {
-		case errors.Is(err, locker.ErrHeld) && !r.NoWait && r.Shared:
-			attempt, failures, healthy = b.waitShared, 0, time.Now()
-		case errors.Is(err, locker.ErrHeld) && !r.NoWait:
-			attempt, failures, healthy = b.wait, 0, time.Now()
-		case pgerr.Code(err) == wire.LockNotAvailable && time.Since(healthy) < r.TTL/10:
-			_ = awaitFor(ctx, nil, probeInterval) // sit out a short migration; ctx is checked below
+		case held && !r.NoWait:
+			attempt = b.wait
+			if r.Shared {
+				attempt = b.waitShared
+			}
+			failures = 0
+			healthy = time.Now()
+		case sequenceLocked && time.Since(healthy) < r.migrationPatience():
+			pace.Sleep(ctx, probeInterval)
 		case stale.Repeat(b.pool, err):
 			attempt = b.tryFirst
 		case failures < repeats(err):
-			attempt, failures = b.tryFirst, failures+1
+			attempt = b.tryFirst
+			failures++
 		default:
 			return err
 		}
+
 		// A failed attempt may hold the key, which the next one would mistake for another holder.
-		if g := r.grant; g != nil && awaitFor(ctx, g.ended, outageTimeout) == nil && !isClosed(g.ended) {
-			return fmt.Errorf("the server was unreachable for %v: %w", outageTimeout, err)
-		}
+		undone := r.awaitUndo(ctx)
 		if err := ctx.Err(); err != nil {
 			return err
+		}
+		if !undone {
+			return fmt.Errorf("the server was unreachable for %v: %w", outageTimeout, err)
 		}
 	}
 }
 
+// migrationPatience is how long the request sits out a migration that has locked the token sequence.
+func (r *request) migrationPatience() time.Duration { return r.TTL / 10 }
+
+// awaitUndo waits up to outageTimeout for the latest attempt's grant to end, and reports whether it has.
+func (r *request) awaitUndo(ctx context.Context) bool {
+	if r.grant == nil {
+		return true
+	}
+	_ = awaitFor(ctx, r.grant.ended, outageTimeout) // the caller checks ctx
+	return isClosed(r.grant.ended)
+}
+
+// maxRepeats allows for several failures in a row: each session finds a new sequence by itself, and
+// the cancellation of a wait can arrive late and hit another statement.
+const maxRepeats = 5
+
 // repeats returns how often an attempt is repeated at once after err. Outages are left to the caller.
 func repeats(err error) int {
-	switch _, setup := errors.AsType[pool.DialError](err); {
-	case setup, errors.Is(err, wire.ErrEnded):
+	_, connecting := errors.AsType[pool.DialError](err)
+	switch {
+	case connecting, errors.Is(err, wire.ErrEnded):
 		return 0
 	case errors.Is(err, errTokenSource), pgerr.Code(err) == wire.QueryCanceled:
-		return 5 // each session finds a new sequence by itself, and a wait's cancellation can be late
+		return maxRepeats
 	}
 	return 0
 }
 
 // settled reports whether nothing of the request is on the server. It requires b.mu.
 func (r *request) settled() bool {
-	return (r.grant == nil || isClosed(r.grant.ended)) && (r.leftQueue == nil || isClosed(r.leftQueue))
+	mayHoldKey := r.grant != nil && !isClosed(r.grant.ended)
+	mayBeQueued := r.leftQueue != nil && !isClosed(r.leftQueue)
+	return !mayHoldKey && !mayBeQueued
 }
 
 // awaitEnd waits until nothing of the request is left on the server.
@@ -219,7 +262,8 @@ func (r *request) awaitEnd(ctx context.Context) error {
 
 // forget drops a request if nothing of it is left on the server. It requires b.mu.
 func (b *Backend) forget(r *request) {
-	if isClosed(r.decided) && r.settled() && b.requests[r.ID] == r {
+	over := isClosed(r.decided) && r.settled()
+	if over && b.requests[r.ID] == r { // a repeated request may have taken over the ID
 		delete(b.requests, r.ID)
 	}
 }

@@ -10,11 +10,23 @@ import (
 
 	"github.com/locker/locker"
 	"github.com/locker/locker/internal/backend"
+	"github.com/locker/locker/internal/pace"
 	"github.com/locker/locker/pgbackend/internal/query"
 )
 
 // breakGrace is how long a holder has to give up a lock before its session is terminated.
 const breakGrace = 500 * time.Millisecond
+
+// breakBackoff paces Break's requests. A holder that listens lets go within a round trip, and one that
+// starts to listen late still gets several requests within breakGrace.
+var breakBackoff = pace.Backoff{Min: time.Millisecond, Max: breakGrace / 10}
+
+// A handoff is short, so inspect waits it out. Each pause is one step longer than the last, and
+// together they take about 0.1 s.
+const (
+	inspectTries = 15
+	inspectStep  = time.Millisecond
+)
 
 var (
 	errHandoff   = errors.New("the lock is being handed over: try again")
@@ -81,7 +93,8 @@ func (b *Backend) InspectTokens(ctx context.Context, keys []string) (tokens []ui
 func (b *Backend) InspectSession(ctx context.Context, key string) (Session, bool, error) {
 	var v view
 	err := b.call(ctx, "inspect", key, func(ctx context.Context) (err error) {
-		if v, err = b.inspect(ctx, key); v.held {
+		v, err = b.inspect(ctx, key)
+		if v.held {
 			return nil // the session is known even if the token is not
 		}
 		return err
@@ -102,7 +115,6 @@ func (b *Backend) inspect(ctx context.Context, key string) (view, error) {
 	if backend.CheckKey(key) != nil {
 		return view{holding: locker.Holding{Key: key}}, nil //nolint:nilerr // nobody can hold an invalid key
 	}
-	const tries = 15 // in about 0.1 s
 	ids := query.KeyOf(b.opts.Prefix, key)
 	for try := 1; ; try++ {
 		locks, err := b.readLocks(ctx, ids)
@@ -110,11 +122,13 @@ func (b *Backend) inspect(ctx context.Context, key string) (view, error) {
 			return view{}, err
 		}
 		v, err := viewOf(key, ids, locks)
-		if try == tries || err == nil && (v.held || v.holding.Waiters == 0) {
+		betweenHolders := !v.held && v.holding.Waiters > 0
+		conclusive := err == nil && !betweenHolders
+		if conclusive || try == inspectTries {
 			return v, err
 		}
-		if err := awaitFor(ctx, nil, time.Duration(try)*time.Millisecond); err != nil {
-			return view{}, err
+		if !pace.Sleep(ctx, time.Duration(try)*inspectStep) {
+			return view{}, ctx.Err()
 		}
 	}
 }
@@ -142,18 +156,21 @@ func (b *Backend) readLocks(ctx context.Context, keys ...query.Key) ([]lockRow, 
 	return locks, nil
 }
 
+// viewOf finds a key's holders and waiters among the locks. After an error it lacks only the token.
 func viewOf(key string, ids query.Key, locks []lockRow) (view, error) {
 	v := view{holding: locker.Holding{Key: key}, grants: map[uint64]int{}}
 	var holder lockRow
 	var readers []lockRow
-	markers, epochs := map[int64][]int64{}, map[int64][]int64{} // by process
+	markers := map[int64][]int64{} // by process
+	epochs := map[int64][]int64{}  // by process
 	for _, l := range locks {
 		if !ids.Matches(l.kind, l.id) {
 			continue
 		}
 		switch l.kind {
 		case query.KindHolder:
-			v.held, holder = true, l
+			v.held = true
+			holder = l
 		case query.KindReader:
 			readers = append(readers, l)
 		case query.KindWaiter:
@@ -165,12 +182,16 @@ func viewOf(key string, ids query.Key, locks []lockRow) (view, error) {
 		}
 	}
 	if !v.held && len(readers) > 0 {
-		v.held, holder = true, readers[0]
+		v.held = true
+		holder = readers[0]
 		for _, l := range readers { // a session has one marker for each of its readers
 			for _, marker := range markers[l.pid] {
 				token := query.Token(marker, epochs[l.pid], l.newest)
-				if v.grants[token] = int(l.pid); v.holding.Token == 0 || token < v.holding.Token {
-					v.holding.Token, holder = token, l
+				v.grants[token] = int(l.pid)
+				oldestSoFar := v.holding.Token == 0 || token < v.holding.Token
+				if oldestSoFar {
+					v.holding.Token = token
+					holder = l
 				}
 			}
 		}
@@ -181,7 +202,8 @@ func viewOf(key string, ids query.Key, locks []lockRow) (view, error) {
 	}
 	v.session = holder.session()
 	if v.session.TTL > 0 && holder.idle >= 0 {
-		v.holding.Remaining = max(v.session.TTL-time.Duration(holder.idle)*time.Microsecond, time.Millisecond)
+		idle := time.Duration(holder.idle) * time.Microsecond
+		v.holding.Remaining = max(v.session.TTL-idle, granularity) // zero would mean unknown
 	}
 	switch own := markers[holder.pid]; {
 	case v.holding.Readers > 0:
@@ -236,12 +258,12 @@ func (b *Backend) Break(ctx context.Context, held locker.Holding) error {
 // repeatWhileHeld runs sql until the grant has ended. It returns errStillHeld after limit.
 func (b *Backend) repeatWhileHeld(ctx context.Context, held locker.Holding, sql string, limit time.Duration) error {
 	began := time.Now()
-	for pause := time.Millisecond; time.Since(began) < limit; pause = min(2*pause, breakGrace/10) {
+	for retry := 0; time.Since(began) < limit; retry++ {
 		if _, err := b.pool.Query(ctx, sql); err != nil {
 			return err
 		}
-		if err := awaitFor(ctx, nil, pause); err != nil {
-			return err
+		if !pace.Sleep(ctx, breakBackoff.Delay(retry)) {
+			return ctx.Err()
 		}
 		v, err := b.inspect(ctx, held.Key)
 		if err != nil && !errors.Is(err, errHandoff) {

@@ -25,7 +25,8 @@ const (
 // tryFirst makes a request's first attempt, which yields to waiters on the server.
 func (b *Backend) tryFirst(ctx context.Context, r *request) error { return b.try(ctx, r, false) }
 
-// try makes one attempt on a shared session, without waiting on the server.
+// try makes one attempt on a shared session, without waiting on the server. If queued is true, the
+// request has waited its turn, and does not yield to other waiters.
 //
 // The server would grant a session the same advisory lock twice, in either mode. So try sends
 // nothing while a conflicting grant of this Backend may hold the key, unless its release is sent.
@@ -57,33 +58,47 @@ func (b *Backend) try(ctx context.Context, r *request, queued bool) error {
 // awaitRivals waits until no other grant of this Backend is in the way, or returns ErrHeld. It
 // returns the session on which the key is being released, if any.
 func (b *Backend) awaitRivals(ctx context.Context, r *request) (releasing *pool.Member, err error) {
-	for patient := !r.NoWait; err == nil; {
+	mayWaitForHolder := !r.NoWait
+	for {
 		b.mu.Lock()
 		rival := b.rival(r)
 		if rival == nil {
-			for _, g := range b.grants[r.key.Lock] {
-				if g.state == stateReleasing {
-					releasing = g.slot.Member
-				}
-			}
+			releasing = b.releasingSession(r.key)
 			b.mu.Unlock()
 			return releasing, nil
 		}
-		held, changed := rival.state == stateHeld, rival.changes()
+		held := rival.state.hasKey()
+		changed := rival.changes()
 		if held {
 			r.err = r.held()
 		}
 		b.mu.Unlock()
+
 		switch {
-		case !held:
+		case !held: // its attempt may yet fail, so it is no evidence for ErrHeld
 			err = await(ctx, changed)
-		case patient:
-			patient, err = false, awaitFor(ctx, changed, localWait)
+		case mayWaitForHolder:
+			mayWaitForHolder = false
+			err = awaitFor(ctx, changed, localWait)
 		default:
 			err = r.held()
 		}
+		if err != nil {
+			return nil, err
+		}
 	}
-	return nil, err
+}
+
+// releasingSession returns the session of the key's newest grant whose release is in flight, or nil.
+// It requires b.mu.
+func (b *Backend) releasingSession(key query.Key) *pool.Member {
+	var newest *pool.Member
+	for _, g := range b.grants[key.Lock] {
+		if g.state.releaseInFlight() {
+			newest = g.slot.Member
+		}
+	}
+	return newest
 }
 
 // rival returns a grant that conflicts with r and may hold the key on a shared session. It requires
@@ -94,37 +109,44 @@ func (b *Backend) rival(r *request) *grant {
 			continue
 		}
 		b.expireIfDue(g) // its timer may be late
-		if g.state == stateHeld || g.state == statePending && !g.waits {
+		if g.state == stateTrying || g.state.hasKey() {
 			return g
 		}
 	}
 	return nil
 }
 
+// conflicts reports whether r and g exclude each other, which all but two readers do.
 func (r *request) conflicts(g *grant) bool { return !r.Shared || !g.request.Shared }
 
-// attempt is an acquire statement in flight.
+// attempt is an acquire statement in flight. Its grant is trying or waiting; see [state].
 type attempt struct {
 	*grant
 	reply    *wire.Reply
+	waits    bool   // the statement starts with a wait
 	above    int64  // the token must be higher than this
 	previous *grant // the grant whose release precedes it on the same session
 }
 
-// send sends an acquire statement, which takes over the slot. It requires b.mu.
+// send sends an acquire statement, which takes over the slot. If wait is not empty, it is the SQL
+// with which the statement first waits for the key. Send requires b.mu.
 func (b *Backend) send(ctx context.Context, r *request, slot *pool.Slot, wait string, queued bool) (attempt, error) {
 	if err := b.admit(ctx, r); err != nil {
 		slot.Free()
 		return attempt{}, err
 	}
-	g := &grant{backend: b, request: r, slot: slot, waits: wait != "", start: b.clock.Now(), ended: make(chan struct{})}
-	a := attempt{grant: g, above: b.tokens.Highest()}
+	g := &grant{backend: b, request: r, slot: slot, state: stateTrying, start: b.clock.Now(), ended: make(chan struct{})}
+	a := attempt{grant: g, waits: wait != "", above: b.tokens.Highest()}
+	if a.waits {
+		g.state = stateWaiting
+	}
 	for _, other := range b.grants[r.key.Lock] {
 		if other.slot.Member == slot.Member && r.conflicts(other) {
 			a.previous = other
 		}
 	}
-	if g.joined = r.Shared && b.grants[r.key.Lock] != nil; g.joined {
+	g.joined = r.Shared && b.grants[r.key.Lock] != nil
+	if g.joined {
 		b.joined++
 	}
 	r.grant = g
@@ -141,7 +163,9 @@ func (a attempt) transmit(wait string, queued bool) *wire.Reply {
 // admit refuses an attempt that would harm the server or other locks. It requires b.mu.
 func (b *Backend) admit(ctx context.Context, r *request) error {
 	// A further reader of a key adds only its token marker to the server's lock table.
-	if len(b.grants)+b.joined/entriesPerLock >= b.opts.MaxLocks && (r.Shared || b.grants[r.key.Lock] == nil) {
+	locks := len(b.grants) + b.joined/entriesPerLock
+	addsEntries := r.Shared || b.grants[r.key.Lock] == nil // a writer can only replace a key's holder
+	if addsEntries && locks >= b.opts.MaxLocks {
 		return fmt.Errorf("reached the limit of %d locks, which protects the server's lock table: "+
 			"raise max_locks_per_transaction on the server, or max_locks", b.opts.MaxLocks)
 	}
@@ -163,22 +187,30 @@ func (b *Backend) receive(ctx context.Context, a attempt) error {
 	defer b.mu.Unlock()
 	b.blocked = nil
 	if pgerr.Code(err) == wire.LockNotAvailable {
-		b.blocked, b.nextProbe = err, time.Now().Add(probeInterval)
+		b.blocked = err
+		b.nextProbe = time.Now().Add(probeInterval)
 	}
-	a.token, a.start = max(token, 0), start
+	a.token = max(token, 0) // query.Busy is not a token
+	a.start = start
+
+	denied := err == nil && !granted
+	goodToken := token > a.above             // the statement takes no session lock without one
+	busy := token == query.Busy || goodToken // with a good token, only another session can be in the way
 	switch {
-	case err == nil && !granted && (token == query.Busy || token > a.above):
+	case denied && busy:
 		b.end(a.grant, nil)
 		return a.request.held()
-	case err == nil && !granted:
+	case denied: // the key was free, but the sequence is gone or was set back
 		b.end(a.grant, nil)
 		a.slot.RefreshTokens()
 		return errTokenSource
-	case token <= a.above && a.slot.Err() == nil: // it failed before it could take a session lock
+	case !goodToken && a.slot.Err() == nil: // it failed before it could take a session lock
 		b.end(a.grant, nil)
 		return err
 	}
-	if err = cmp.Or(err, a.slot.Err(), ctx.Err()); err != nil {
+	// The session has the key, or may have it.
+	err = cmp.Or(err, a.slot.Err(), ctx.Err())
+	if err != nil {
 		b.free(a.grant)
 		return err
 	}
@@ -200,8 +232,10 @@ func (b *Backend) read(a attempt) (token int64, granted bool, start clock.Readin
 		case <-ctx.Done():
 		}
 	}
-	if err == nil && granted && a.waits && time.Since(start.Mono) > a.request.TTL/10 {
-		// The lease counts from before the wait, which has used up much of it.
+	// The lease counts from before the wait. If that has used up much of it, it starts again.
+	waitedLong := a.waits && time.Since(start.Mono) > a.request.TTL/10
+	succeeded := err == nil && granted
+	if succeeded && waitedLong {
 		start, err = heartbeat(ctx, a.slot, time.Now())
 	}
 	return token, granted, start, err

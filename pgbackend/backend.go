@@ -35,8 +35,19 @@ var (
 
 const (
 	name           = "postgres"
-	minTTL         = 200 * time.Millisecond
 	entriesPerLock = 2 // in the server's lock table: the lock and its token marker
+
+	// minTTL leaves a session time for a heartbeat before its idle timeout ends it.
+	minTTL = 200 * time.Millisecond
+	// granularity is the unit of idle_session_timeout.
+	granularity = time.Millisecond
+	// exitDelay is the time for the process of an expired session to exit, and for a waiter to wake.
+	exitDelay = 150 * time.Millisecond
+
+	// Sessions for records get up to a third of those that neither wait nor control.
+	maxRecordSessions = 2
+	// usualMaxLocks is the limit on a server with default settings.
+	usualMaxLocks = 3000
 )
 
 // Backend is a [locker.Locker] on a PostgreSQL server.
@@ -105,18 +116,21 @@ func newBackend(config *pgx.ConnConfig, opts Options) (*Backend, error) {
 		return nil, err
 	}
 	b := &Backend{
-		opts: opts, clock: clock.System(), gate: backend.NewGate(),
+		opts:     opts,
+		clock:    clock.System(),
+		gate:     backend.NewGate(),
 		tokens:   &token.Source{Sequence: sequence, Create: !opts.WithoutDDL},
 		records:  query.RecordsBeside(opts.Sequence, opts.Prefix),
-		requests: make(map[string]*request), grants: make(map[int64][]*grant),
-		rounds: make(map[int64]*readersRound),
+		requests: make(map[string]*request),
+		grants:   make(map[int64][]*grant),
+		rounds:   make(map[int64]*readersRound),
 	}
 	dialer := &session.Dialer{Config: config.Copy(), Sequence: sequence}
 	if opts.BeforeConnect != nil {
 		dialer.BeforeConnect = opts.BeforeConnect.BeforeConnect
 	}
 	spare := opts.MaxConns - opts.Waiters - 1 // one is the control session
-	records := min(2, spare/3)
+	records := min(maxRecordSessions, spare/3)
 	b.pool = pool.New(pool.Config{
 		Dialer:     dialer,
 		Tokens:     b.tokens,
@@ -161,7 +175,8 @@ func (b *Backend) connect(ctx context.Context) error {
 // if that is what 3,000 locks need, as on a server with default settings.
 func defaultMaxLocks(s *session.Session) int {
 	all := int(s.LockTable / entriesPerLock)
-	return max(all/2, min(3000, all*4/5))
+	usual := min(usualMaxLocks, all*4/5)
+	return max(all/2, usual)
 }
 
 // processName identifies this process in application_name, which allows only printable ASCII.
@@ -186,8 +201,8 @@ func (b *Backend) Capabilities() locker.Capabilities {
 	return locker.Capabilities{
 		Backend:     name,
 		MinTTL:      minTTL,
-		Granularity: time.Millisecond,
-		Expiry:      pool.ListenDelay + 150*time.Millisecond, // the server process exits, and a waiter wakes
+		Granularity: granularity,
+		Expiry:      pool.ListenDelay + exitDelay,
 		EarlyFree:   locker.EarlyFreeDisconnect | locker.EarlyFreeRestart | locker.EarlyFreeFailover,
 		Notifies:    true,
 		Fencing:     b.fencing,
@@ -233,7 +248,7 @@ func await(ctx context.Context, done <-chan struct{}) error {
 	}
 }
 
-// awaitFor is like await, but also returns nil after d. With a nil channel it sleeps.
+// awaitFor is like await, but also returns nil after d.
 func awaitFor(ctx context.Context, done <-chan struct{}, d time.Duration) error {
 	limited, cancel := context.WithTimeout(ctx, d)
 	defer cancel()

@@ -36,25 +36,5 @@
 // A reader holds the key's advisory lock in shared mode. The server lets a session that has the
 // lock pass a waiting writer, so every attempt first tests a second lock, which that writer holds.
 //
-// # Life of a grant
-//
-// Each attempt to take a key on a session is a grant, which has four states:
-//
-//	            granted            released, expired or revoked
-//	pending ─────────────► held ──────────────────────────────┐
-//	 │   │                                                    ▼
-//	 │   └──────────────────────────────────────────────► releasing
-//	 │          abandoned, or failed after its token          │ the release is confirmed,
-//	 │                                                        ▼ or the session is gone
-//	 └──────────────────────────────────────────────────────► ended
-//	            busy, or failed before its token
-//
-// Three rules make this safe:
-//
-//   - The server would grant a session the same lock twice. So no attempt is sent on a shared
-//     session while another grant of the key is held, or is pending on one, unless both are readers.
-//   - A release names its token, so repeating it cannot free a later grant.
-//   - Until a grant has ended, its session's idle timeout covers its TTL.
-//
 // See https://github.com/locker/locker/blob/main/docs/postgres.md for permissions and limits.
 package pgbackend

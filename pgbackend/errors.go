@@ -50,7 +50,8 @@ func wrap(op, key string, err error) error {
 
 // unavailable reports whether err is an outage, as opposed to a mistake in the configuration.
 func unavailable(err error) bool {
-	switch kind := pgerr.Classify(err); {
+	kind := pgerr.Classify(err)
+	switch {
 	case kind == pgerr.PreparedStatement, kind == pgerr.RolledBack: // the latter is the caller's transaction
 		return false
 	case kind.Outage(), errors.Is(err, wire.ErrEnded), errors.Is(err, session.ErrNoReply):

@@ -38,16 +38,22 @@ func (b *Backend) Shard(lease locker.Lease) string {
 	return strconv.FormatInt(int64(g.slot.SQL), 16)
 }
 
+// extend sends a heartbeat. That renews the lease if it is valid both before and afterwards.
 func (b *Backend) extend(ctx context.Context, g *grant) (locker.Lease, error) {
-	if lease, valid := b.renew(g, clock.Reading{}); valid {
+	lease, valid := b.renew(g, clock.Reading{}) // a zero time only checks the lease
+	if valid {
 		sent, err := heartbeat(ctx, g.slot, lease.Start)
-		if err == nil {
-			if lease, valid = b.renew(g, sent); valid {
-				return lease, nil
-			}
-		} else if !errors.Is(err, wire.ErrEnded) {
+		switch {
+		case err == nil:
+			lease, valid = b.renew(g, sent)
+		case errors.Is(err, wire.ErrEnded):
+			valid = false
+		default:
 			return locker.Lease{}, err
 		}
+	}
+	if valid {
+		return lease, nil
 	}
 	// The lease is over, but ErrLost also promises that the server has freed the key.
 	if err := await(ctx, g.ended); err != nil {
@@ -60,7 +66,8 @@ func (b *Backend) extend(ctx context.Context, g *grant) (locker.Lease, error) {
 func (b *Backend) renew(g *grant, sent clock.Reading) (_ locker.Lease, valid bool) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	if b.expireIfDue(g); g.state != stateHeld || g.lost {
+	b.expireIfDue(g)
+	if g.state != stateHeld {
 		return locker.Lease{}, false
 	}
 	if sent.Mono.After(g.start.Mono) {

@@ -10,31 +10,64 @@ import (
 	"github.com/locker/locker/pgbackend/internal/pool"
 )
 
-// state is a grant's place in the diagram in the package comment.
+// state is the state of a grant. A grant begins when its attempt is sent.
+//
+//	                  granted             expired or revoked
+//	trying, waiting ───────────► held ────────────────────────► lost
+//	  │        │                  │                              │
+//	  │        │ abandoned, or    │ released                     │ at once if expired; if revoked,
+//	  │        │ failed after     │ or withdrawn                 │ when the holder has been told
+//	  │        │ its token        │                              │ or releases it
+//	  │        ▼                  ▼                              ▼
+//	  │     undoing           releasing                    releasingLost
+//	  │        │                  │                              │
+//	  │        └──────────────────┼──────────────────────────────┘
+//	  │                           │ the release is confirmed, or the session is gone
+//	  │ busy, or failed           ▼
+//	  └───────────────────────► ended
+//	    before its token
+//
+// Three rules make this safe:
+//
+//   - The server would grant a session the same lock twice. So no attempt is sent on a shared
+//     session while another grant of the key is trying, held or lost, unless both are readers.
+//   - A release names its token, so repeating it cannot free a later grant.
+//   - Until a grant has ended, its session's idle timeout covers its TTL.
 type state uint8
 
 const (
-	statePending state = iota
-	stateHeld
-	stateReleasing
-	stateEnded
+	stateTrying        state = iota // the attempt is in flight on a shared session
+	stateWaiting                    // the attempt waits on the server, on a session of its own
+	stateHeld                       // the lease is valid
+	stateLost                       // the lease is over, but its release has not been sent
+	stateUndoing                    // a release is in flight, in case the attempt has taken the key
+	stateReleasing                  // the release of a valid lease is in flight
+	stateReleasingLost              // the release of a lost lease is in flight
+	stateEnded                      // the session certainly does not hold the key
 )
+
+// hasKey reports whether the key was granted, and its release has not been sent.
+func (s state) hasKey() bool { return s == stateHeld || s == stateLost }
+
+// releaseInFlight reports whether a release has been sent, and is not confirmed yet.
+func (s state) releaseInFlight() bool {
+	return s == stateUndoing || s == stateReleasing || s == stateReleasingLost
+}
 
 // grant tracks a key on one session, from the attempt to take it until it is certainly free.
 type grant struct {
 	backend *Backend
 	request *request
 	slot    *pool.Slot
-	waits   bool // the attempt starts with a wait, on a session of its own
-	joined  bool // it is a reader, and the key had another grant
-	ended   chan struct{}
+	joined  bool          // it is a reader, and the key had another grant
+	ended   chan struct{} // closed in stateEnded
 
+	// Backend.mu guards the rest.
 	state   state
-	lost    bool          // it expired or was revoked before its release
 	token   int64         // 0 until issued
 	start   clock.Reading // read before sending a statement that restarted the idle timeout
 	expiry  *time.Timer   // nil unless it was held
-	changed chan struct{} // closed at the next change of state; nil if nobody waits for one
+	changed chan struct{} // closed by the next setState; nil if nobody waits for that
 	result  error         // what Release returns, once ended
 }
 
@@ -56,8 +89,10 @@ func (b *Backend) revoke(reason locker.Reason, match func(*grant) bool) {
 	var revoked []*grant
 	b.mu.Lock()
 	for _, r := range b.requests {
-		if g := r.grant; g != nil && g.state == stateHeld && !g.lost && match(g) {
-			g.lost = true
+		g := r.grant
+		held := g != nil && g.state == stateHeld
+		if held && match(g) {
+			g.markLost()
 			revoked = append(revoked, g)
 		}
 	}
@@ -70,7 +105,7 @@ func (b *Backend) revoke(reason locker.Reason, match func(*grant) bool) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	for _, g := range revoked {
-		if g.state == stateHeld {
+		if g.state == stateLost { // otherwise it was released meanwhile
 			b.free(g)
 		}
 	}
@@ -86,10 +121,12 @@ func (g *grant) lease() locker.Lease {
 	}
 }
 
+// remaining returns the time until the lease expires.
 func (g *grant) remaining() time.Duration {
 	return g.request.TTL - g.backend.clock.Now().Since(g.start.Mono, g.start)
 }
 
+// setState changes the state, and wakes the requests that the grant is in the way of.
 func (g *grant) setState(s state) {
 	g.state = s
 	if g.changed != nil {
@@ -98,6 +135,10 @@ func (g *grant) setState(s state) {
 	}
 }
 
+// markLost ends the lease. Unlike setState it wakes nobody, because the session still has the key.
+func (g *grant) markLost() { g.state = stateLost }
+
+// changes returns a channel that the next setState closes.
 func (g *grant) changes() <-chan struct{} {
 	if g.changed == nil {
 		g.changed = make(chan struct{})
@@ -115,22 +156,25 @@ func (b *Backend) hold(g *grant) {
 	g.expiry = time.AfterFunc(g.remaining(), func() {
 		b.mu.Lock()
 		defer b.mu.Unlock()
-		if b.expireIfDue(g); g.state == stateHeld {
+		b.expireIfDue(g)
+		if g.state.hasKey() { // it was renewed
 			g.expiry.Reset(g.remaining())
 		}
 	})
 }
 
+// expireIfDue frees the key of a lease whose TTL has passed.
 func (b *Backend) expireIfDue(g *grant) {
-	if g.state == stateHeld && g.remaining() <= 0 {
-		g.lost = true
+	if g.state.hasKey() && g.remaining() <= 0 {
+		g.markLost()
 		b.free(g)
 	}
 }
 
 // end records that the grant's session does not hold the key.
 func (b *Backend) end(g *grant, result error) {
-	if g.result = result; g.lost {
+	g.result = result
+	if g.state == stateReleasingLost {
 		g.result = locker.ErrLost
 	}
 	g.setState(stateEnded)

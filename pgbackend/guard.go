@@ -37,8 +37,11 @@ func GuardSQL(ctx context.Context, tx *sql.Tx, key string, token uint64) error {
 	return guard(ctx, sqlExec(tx), key, token)
 }
 
+// maxToken is the highest token that any backend issues.
+const maxToken = 1 << 53
+
 func guard(ctx context.Context, exec locker.Tx, key string, token uint64) error {
-	if token == 0 || token > 1<<53 {
+	if token == 0 || token > maxToken {
 		return wrap("guard", key, fmt.Errorf("invalid token %d", token))
 	}
 	rows, err := exec(ctx, query.Guard, key, int64(token))

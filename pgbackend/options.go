@@ -18,6 +18,12 @@ const (
 	DefaultSequence = "public.locker_tokens"
 )
 
+// Connections besides those of the waiters.
+const (
+	minOtherConns     = 2 // the control session, and one that holds locks
+	defaultOtherConns = 8 // the control session, two for records, and five that hold locks
+)
+
 // Options configures a Backend. The zero value is valid. Fields may be added.
 type Options struct {
 	// Prefix is hashed into every lock ID, so programs with different prefixes share no locks.
@@ -85,10 +91,12 @@ func (o *Options) normalize() error {
 	o.Sequence = cmp.Or(o.Sequence, DefaultSequence)
 	o.Logger = cmp.Or(o.Logger, slog.New(slog.DiscardHandler))
 	if o.Waiters == 0 && o.MaxConns != 0 {
-		o.Waiters = max(1, min(DefaultWaiters, (o.MaxConns-1)/2))
+		half := (o.MaxConns - 1) / 2 // of the sessions besides the control session
+		o.Waiters = max(1, min(DefaultWaiters, half))
 	}
 	o.Waiters = cmp.Or(o.Waiters, DefaultWaiters)
-	o.MaxConns = cmp.Or(o.MaxConns, o.Waiters+8)
+	o.MaxConns = cmp.Or(o.MaxConns, o.Waiters+defaultOtherConns)
+	minConns := o.Waiters + minOtherConns
 
 	blank := func(r rune) bool { return unicode.IsSpace(r) || unicode.IsControl(r) }
 	switch {
@@ -97,8 +105,8 @@ func (o *Options) normalize() error {
 			o.Prefix, DefaultPrefix)
 	case o.Waiters < 1 || o.Waiters > 1000:
 		return fmt.Errorf("cannot use %d waiters: want 1 to 1000", o.Waiters)
-	case o.MaxConns < o.Waiters+2:
-		return fmt.Errorf("max_conns is %d: want at least %d (waiters + 2)", o.MaxConns, o.Waiters+2)
+	case o.MaxConns < minConns:
+		return fmt.Errorf("max_conns is %d: want at least %d (waiters + 2)", o.MaxConns, minConns)
 	case o.Listen > ListenNever:
 		return fmt.Errorf("invalid Listen value %d", o.Listen)
 	case o.MaxLocks < 0:

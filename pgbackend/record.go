@@ -54,7 +54,8 @@ func (b *Backend) ClaimRecord(ctx context.Context, key string, token uint64) (re
 func (b *Backend) WriteRecord(ctx context.Context, rec locker.Record) error {
 	return b.callRecord(ctx, "write record", rec, func(ctx context.Context) error {
 		rows, err := b.pool.Exec(ctx, b.records.Write(rec.Key, rec.Token, rec.Seq, rec.Value))
-		if missingTable(err) || err == nil && len(rows) == 0 {
+		noMatch := err == nil && len(rows) == 0
+		if noMatch || missingTable(err) {
 			return locker.ErrStaleToken
 		}
 		return err
@@ -84,7 +85,8 @@ func (b *Backend) ReadRecord(ctx context.Context, key string) (rec locker.Record
 		rows, err := b.pool.Exec(ctx, b.records.Read(key))
 		switch {
 		case missingTable(err), err == nil && len(rows) == 0:
-			rec, err = locker.Record{Key: key}, nil
+			rec = locker.Record{Key: key}
+			return nil
 		case err == nil:
 			rec, err = scanRecord(key, rows[0])
 		}

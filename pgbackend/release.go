@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/locker/locker"
+	"github.com/locker/locker/internal/pace"
 	"github.com/locker/locker/pgbackend/internal/wire"
 )
 
@@ -16,7 +17,8 @@ const releaseRetry = 50 * time.Millisecond
 // Release implements [locker.Locker].
 func (b *Backend) Release(ctx context.Context, lease locker.Lease) error {
 	return b.call(ctx, "release", lease.Key, func(ctx context.Context) error {
-		if lease.Token == 0 && lease.State == nil {
+		isWithdrawal := lease.Token == 0 && lease.State == nil // the caller never saw a grant
+		if isWithdrawal {
 			return b.withdraw(ctx, lease)
 		}
 		g, err := b.grantOf(lease)
@@ -30,7 +32,7 @@ func (b *Backend) Release(ctx context.Context, lease locker.Lease) error {
 func (b *Backend) release(ctx context.Context, g *grant) error {
 	b.mu.Lock()
 	b.finished.Add(g.request.ID)
-	if g.state == stateHeld {
+	if g.state.hasKey() {
 		b.free(g)
 	}
 	b.mu.Unlock()
@@ -56,7 +58,7 @@ func (b *Backend) withdraw(ctx context.Context, lease locker.Lease) error {
 		return nil
 	}
 	r.cancel() // an attempt in flight now undoes itself
-	if r.grant != nil && r.grant.state == stateHeld {
+	if r.grant != nil && r.grant.state.hasKey() {
 		b.free(r.grant)
 	}
 	b.mu.Unlock()
@@ -65,15 +67,23 @@ func (b *Backend) withdraw(ctx context.Context, lease locker.Lease) error {
 
 // free sends a grant's release and sees it through in the background. It requires b.mu.
 func (b *Backend) free(g *grant) {
-	if g.state == stateHeld {
+	wasHeld := g.state.hasKey()
+	if wasHeld {
 		g.expiry.Stop()
 		g.slot.Unpin()
 	}
-	g.setState(stateReleasing)
+	switch g.state {
+	case stateHeld:
+		g.setState(stateReleasing)
+	case stateLost:
+		g.setState(stateReleasingLost)
+	default:
+		g.setState(stateUndoing)
+	}
 	sql := g.slot.SQL.Release(g.request.key, g.request.mode(), g.token)
 	reply := g.slot.Send(sql)
 	b.gate.Go(func(ctx context.Context) {
-		result := b.confirmRelease(ctx, g, sql, reply)
+		result := b.confirmRelease(ctx, g, wasHeld, sql, reply)
 		b.mu.Lock()
 		defer b.mu.Unlock()
 		if ctx.Err() == nil {
@@ -86,25 +96,30 @@ func (b *Backend) free(g *grant) {
 //
 // If the server fails the statement, it is repeated, because closing the session would revoke its
 // other locks. That is the last resort, after one TTL.
-func (b *Backend) confirmRelease(ctx context.Context, g *grant, sql string, reply *wire.Reply) error {
-	began, original := time.Now(), reply
-	for first := true; ; first = false {
+func (b *Backend) confirmRelease(ctx context.Context, g *grant, wasHeld bool, sql string, reply *wire.Reply) error {
+	began := time.Now()
+	original := reply
+	mustFindLock := wasHeld
+	for {
 		var freed bool
 		err := reply.Scan(ctx, &freed)
 		abortIfForeign(g.slot, err)
 		switch {
-		case freed, err == nil && (!first || g.expiry == nil):
+		case freed:
+			return nil
+		case err == nil && !mustFindLock:
 			return nil
 		case err == nil:
 			g.slot.Abort(errors.New("the session's locks were released by someone else"))
 			return locker.ErrLost
-		case g.slot.Err() != nil || time.Since(began) > g.request.TTL:
+		case g.slot.Err() != nil, time.Since(began) > g.request.TTL:
 			g.slot.Abort(err)
 			return b.awaitOrphan(ctx, g, original.Sent())
 		}
-		if err := awaitFor(ctx, nil, releaseRetry); err != nil {
-			return err
+		if !pace.Sleep(ctx, releaseRetry) {
+			return ctx.Err()
 		}
+		mustFindLock = false // the statement that failed may have freed it
 		reply = g.slot.Send(sql)
 	}
 }
@@ -118,7 +133,7 @@ func (b *Backend) awaitOrphan(ctx context.Context, g *grant, releaseSent bool) e
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	switch {
-	case !releaseSent || g.slot.Exited():
+	case !releaseSent, g.slot.Exited(): // the session ended before it ran the release
 		return locker.ErrLost
 	case g.remaining() <= 0:
 		return errUnconfirmed

@@ -4,6 +4,7 @@ import (
 	"context"
 	"time"
 
+	"github.com/locker/locker/internal/pace"
 	"github.com/locker/locker/pgbackend/internal/pool"
 	"github.com/locker/locker/pgbackend/internal/query"
 	"github.com/locker/locker/pgbackend/internal/wire"
@@ -61,13 +62,14 @@ func (b *Backend) endRound(r *request, t turn) {
 	}
 }
 
+// takeTurn tries the key on a shared session, unless the round has shown that it is busy.
 func (b *Backend) takeTurn(ctx context.Context, r *request, t turn) error {
 	switch t {
 	case turnMissed:
 		return r.held()
 	case turnUnsure:
-		if err := awaitFor(ctx, nil, rejoinPause); err != nil {
-			return err
+		if !pace.Sleep(ctx, rejoinPause) {
+			return ctx.Err()
 		}
 	}
 	return b.try(ctx, r, t == turnFirst)
@@ -86,16 +88,20 @@ func (b *Backend) awaitRounds(
 		b.awaitRound(ctx, slot, reply)
 		rows, err := reply.Rows(b.gate.Context())
 		stayed, known := flag(rows, query.RowStayed)
-		if r.Shared || known && !stayed {
+		mayHoldQueue := stayed || !known
+		if r.Shared || !mayHoldQueue {
 			return reply
 		}
 		granted, _ := flag(rows, query.RowGranted)
 		over := granted || err != nil || ctx.Err() != nil
-		if !over && !keepsSession && b.keepSession() {
-			keepsSession = true
-			defer b.returnSession()
+		if !over && !keepsSession {
+			keepsSession = b.keepSession()
+			if keepsSession {
+				defer b.returnSession()
+			}
 		}
-		if over || !keepsSession && b.othersQueued(r) {
+		mustMakeRoom := !over && !keepsSession && b.othersQueued(r)
+		if over || mustMakeRoom {
 			if err := slot.Send(slot.SQL.LeaveQueue(r.key, query.Exclusive)).Wait(b.gate.Context()); err != nil {
 				slot.Abort(err)
 			}

@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"github.com/locker/locker/internal/backend/pgerr"
+	"github.com/locker/locker/internal/pace"
 	"github.com/locker/locker/pgbackend/internal/pool"
 	"github.com/locker/locker/pgbackend/internal/query"
 	"github.com/locker/locker/pgbackend/internal/session"
@@ -14,10 +15,11 @@ import (
 // Requests wait in short rounds. A waiting statement holds a snapshot, which blocks CREATE INDEX
 // CONCURRENTLY, and a dead waiter leaves the queue at the end of its round.
 const (
-	maxWait        = 375 * time.Millisecond // for each of the two locks in a round
-	minWait        = 20 * time.Millisecond  // the same when many requests take turns
-	roundTimeout   = 2*maxWait + 500*time.Millisecond
-	cancelInterval = 10 * time.Millisecond
+	maxWait        = 375 * time.Millisecond  // for each of the two locks in a round
+	minWait        = 20 * time.Millisecond   // the same when many requests take turns
+	replyMargin    = 500 * time.Millisecond  // for the network, and a busy server
+	roundTimeout   = 2*maxWait + replyMargin // then the session is presumed dead
+	cancelInterval = 10 * time.Millisecond   // between tries to cancel an abandoned round
 )
 
 // wait queues on the server for one round. It returns ErrHeld if the key is still busy.
@@ -35,9 +37,10 @@ func (b *Backend) wait(ctx context.Context, r *request) error {
 	slot, queued, err := b.pool.ReserveWaiter(untilLastLook, r.need())
 	serverFull := pgerr.Code(err) == wire.TooManyConnections
 	if serverFull {
-		_ = awaitFor(untilLastLook, nil, maxWait) // ctx is checked below
+		pace.Sleep(untilLastLook, maxWait)
 	}
-	if serverFull || err != nil && untilLastLook.Err() != nil { // poll on a session that is already open
+	lastLookIsDue := err != nil && untilLastLook.Err() != nil
+	if serverFull || lastLookIsDue { // poll on a session that is already open
 		if err := ctx.Err(); err != nil {
 			return err
 		}
@@ -46,7 +49,7 @@ func (b *Backend) wait(ctx context.Context, r *request) error {
 	if err != nil {
 		return err
 	}
-	wait := slot.WaitPrefix(r.key, r.mode(), max(minWait, maxWait/time.Duration(1+queued)))
+	wait := slot.WaitPrefix(r.key, r.mode(), waitLimit(queued))
 	if !slot.Promotable || r.Shared {
 		return b.waitThenTry(ctx, r, slot, wait)
 	}
@@ -56,8 +59,16 @@ func (b *Backend) wait(ctx context.Context, r *request) error {
 	if err != nil {
 		return err
 	}
-	a.reply = b.awaitRounds(ctx, r, slot, a.reply, func(wait string) *wire.Reply { return a.transmit(wait, true) })
+	again := func(wait string) *wire.Reply { return a.transmit(wait, true) }
+	a.reply = b.awaitRounds(ctx, r, slot, a.reply, again)
 	return b.receive(ctx, a)
+}
+
+// waitLimit returns how long a round waits for each lock. It divides maxWait among this request and
+// those that are queued for a waiter's session, so that each soon has its turn.
+func waitLimit(queued int) time.Duration {
+	share := maxWait / time.Duration(1+queued)
+	return max(share, minWait)
 }
 
 // lastLookLead is how long before its deadline a request stops waiting for a waiter's session, and
@@ -87,20 +98,25 @@ func (b *Backend) waitThenTry(ctx context.Context, r *request, slot *pool.Slot, 
 		return err
 	}
 	send := func(wait string) *wire.Reply { return slot.Send(wait + slot.SQL.KeepQueue(r.key, r.mode())) }
-	rows, err := b.awaitRounds(ctx, r, slot, send(wait), send).Rows(b.gate.Context())
+	reply := b.awaitRounds(ctx, r, slot, send(wait), send)
+	rows, err := reply.Rows(b.gate.Context())
 	first, known := flag(rows, query.RowGranted)
 	if err == nil && !known {
 		err = wire.ErrUnexpectedReply
 	}
 	abortIfForeign(slot, err)
-	defer b.gate.Go(func(ctx context.Context) { b.leaveQueue(ctx, r, slot, first || err != nil, left) })
+	mayHold := first || err != nil
+	// The session leaves the queue only after takeTurn, so that nobody can get in between.
+	defer b.gate.Go(func(ctx context.Context) { b.leaveQueue(ctx, r, slot, mayHold, left) })
 	if err != nil {
 		return err
 	}
+	open, _ := flag(rows, query.RowOpen)
 	t := turnMissed
-	if first {
+	switch {
+	case first:
 		t = turnFirst
-	} else if open, _ := flag(rows, query.RowOpen); open {
+	case open:
 		t = turnUnsure
 	}
 	b.endRound(r, t)

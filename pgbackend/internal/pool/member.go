@@ -8,6 +8,7 @@ import (
 
 	"github.com/locker/locker"
 	"github.com/locker/locker/internal/clock"
+	"github.com/locker/locker/internal/pace"
 	"github.com/locker/locker/pgbackend/internal/session"
 	"github.com/locker/locker/pgbackend/internal/wire"
 )
@@ -20,6 +21,15 @@ const (
 	keepControl   = 5 * time.Minute        // the same for the control session
 )
 
+// firstExitPoll is the first pause of awaitExit. A process that was told to exit rarely needs longer.
+const firstExitPoll = 5 * time.Millisecond
+
+// Factors by which a session's cost rises.
+const (
+	mixedPenalty   = 2    // exceeds maxSpread, so that a new session is opened if there is room
+	stalledPenalty = 1000 // ranks it behind the sessions that reply
+)
+
 // ListenDelay is how long a session holds locks before it listens for break requests, however few
 // they are. Break in earlier releases gives up after half a second if it may not terminate the
 // session. The LISTEN statement restarts the idle timeout, so the delay also adds to a lock's expiry.
@@ -30,66 +40,94 @@ type Member struct {
 	*session.Session // nil until dialed
 
 	pool     *Pool
-	control  bool
+	control  bool          // it is the control session
 	keep     time.Duration // how long it may be idle; the server allows twice that
-	dialed   *task
-	check    *time.Timer
-	gone     chan struct{}
+	dialed   *task         // sets Session
+	check    *time.Timer   // schedules maintain
+	gone     chan struct{} // see Gone
 	attempts chan struct{} // a semaphore of size maxAttempts
 
-	prepared  *task // nil if the token source must be prepared (again)
-	sequence  int64 // the result of prepared
-	needs     map[Need]int
-	slots     int
-	held      int   // the number of slots with a valid lease
-	waiter    *Slot // the slot that has the session to itself
-	removed   bool
-	listening bool
-	heldSince time.Time // when held last rose from 0
-	lastUsed  time.Time
+	prepared  *task         // nil if the token source must be prepared (again)
+	sequence  int64         // the result of prepared
+	needs     map[Need]int  // the number of slots with each Need
+	slots     int           // their total
+	held      int           // the number of slots with a valid lease
+	waiter    *Slot         // the slot that has the session to itself
+	removed   bool          // from pool.members, so it gets no more slots
+	listening bool          // for break requests
+	heldSince time.Time     // when held last rose from 0
+	lastUsed  time.Time     // when it last became idle
 	shortest  time.Duration // a lower bound on the server's idle timeout
 	ping      *wire.Reply   // the latest heartbeat
-	pingSent  clock.Reading
+	pingSent  clock.Reading // just before that was sent
 }
 
 // open starts to connect a session. It requires p.mu.
 func (p *Pool) open(role string) *Member {
 	s := &Member{
-		pool: p, keep: keepIdle, check: time.NewTimer(checkInterval), gone: make(chan struct{}),
-		attempts: make(chan struct{}, maxAttempts), needs: make(map[Need]int),
+		pool:     p,
+		keep:     keepIdle,
+		check:    time.NewTimer(checkInterval),
+		gone:     make(chan struct{}),
+		attempts: make(chan struct{}, maxAttempts),
+		needs:    make(map[Need]int),
 	}
 	places := p.places
-	if role == "control" { // it frees the places of others, so it must not wait for one
-		s.control, s.keep, places = true, keepControl, make(chan struct{}, 1)
+	if role == "control" {
+		s.control = true
+		s.keep = keepControl
+		places = make(chan struct{}, 1) // it frees the places of others, so it must not wait for one
 	}
-	s.shortest = 2 * s.keep
+	s.shortest = s.idleTimeout()
 	pause := time.Until(p.nextDial)
 	s.dialed = p.start(func(ctx context.Context) error {
 		conn, err := s.dial(ctx, role, pause, places)
-		p.mu.Lock()
-		if s.Session = conn; err != nil {
-			s.remove()
-			p.nextDial, err = time.Now().Add(dialPause), DialError{err}
-		} else if s.lastUsed = time.Now(); conn.ReadOnly {
-			s.keep = stallTimeout
+		if err != nil {
+			s.dialFailed()
+			return DialError{err}
 		}
-		p.mu.Unlock()
-		if err == nil && !p.gate.Go(func(ctx context.Context) { s.run(ctx); <-places }) {
+		s.connected(conn)
+		started := p.gate.Go(func(ctx context.Context) {
+			s.run(ctx)
+			<-places
+		})
+		if !started {
 			conn.Close()
 			return locker.ErrClosed
 		}
-		return err
+		return nil
 	})
 	return s
+}
+
+// idleTimeout is the server's idle timeout for a session without locks. It is longer than s.keep, so
+// that the client is normally the one to close the session.
+func (s *Member) idleTimeout() time.Duration { return 2 * s.keep }
+
+// dialFailed removes a session that could not be opened, and delays the next.
+func (s *Member) dialFailed() {
+	s.pool.mu.Lock()
+	defer s.pool.mu.Unlock()
+	s.remove()
+	s.pool.nextDial = time.Now().Add(dialPause)
+}
+
+// connected records the session's connection.
+func (s *Member) connected(conn *session.Session) {
+	s.pool.mu.Lock()
+	defer s.pool.mu.Unlock()
+	s.Session = conn
+	s.lastUsed = time.Now()
+	if conn.ReadOnly {
+		s.keep = stallTimeout // it soon closes, and the next looks for the primary
+	}
 }
 
 // dial takes a place and connects. Only the control session may be on a read-only server.
 func (s *Member) dial(
 	ctx context.Context, role string, pause time.Duration, places chan struct{},
 ) (*session.Session, error) {
-	select {
-	case <-time.NewTimer(pause).C:
-	case <-ctx.Done():
+	if !pace.Sleep(ctx, pause) {
 		return nil, ctx.Err()
 	}
 	select {
@@ -100,15 +138,17 @@ func (s *Member) dial(
 		return nil, ctx.Err()
 	}
 	p := s.pool
-	conn, err := p.cfg.Dialer.Dial(ctx, p.timeout(role, 2*s.keep), p.cfg.Notified)
-	if err == nil && conn.ReadOnly && !s.control {
-		conn.Close()
-		conn, err = nil, wire.ErrReadOnly
-	}
+	conn, err := p.cfg.Dialer.Dial(ctx, p.timeout(role, s.idleTimeout()), p.cfg.Notified)
 	if err != nil {
 		<-places
+		return nil, err
 	}
-	return conn, err
+	if conn.ReadOnly && !s.control {
+		conn.Close()
+		<-places
+		return nil, wire.ErrReadOnly
+	}
+	return conn, nil
 }
 
 // Gone is closed when the connection has ended and the server has certainly freed its locks.
@@ -128,42 +168,54 @@ func (s *Member) run(ctx context.Context) {
 	}
 	s.pool.mu.Lock()
 	s.remove()
-	inUse := s.slots > 0 || s.Delay() > 0 && !s.control
+	owesReply := s.Delay() > 0 && !s.control
+	inUse := s.slots > 0 || owesReply
 	s.pool.mu.Unlock()
-	if s.Delay() > stallTimeout {
+	if s.stalled() {
 		s.Abort(session.ErrNoReply)
 		s.pool.probeIdle()
 	}
 	s.Close()
 	s.pool.cfg.Ended(s)
-	if !inUse || s.Exited() || s.awaitExit(ctx) {
+	gone := !inUse || s.Exited()
+	if !gone {
+		gone = s.awaitExit(ctx)
+	}
+	if gone {
 		close(s.gone)
 	}
 }
+
+// stalled reports whether the session has owed a reply for so long that it is presumed dead.
+func (s *Member) stalled() bool { return s.Delay() > stallTimeout }
 
 // maintain reports whether the session should stay open. Only a lock's owner may keep a session in
 // use alive, so maintain sends it nothing but a change of updateListen.
 func (s *Member) maintain() bool {
 	s.pool.mu.Lock()
 	defer s.pool.mu.Unlock()
-	next, idle := checkInterval, time.Since(s.lastUsed)
+	next := checkInterval
+	idle := time.Since(s.lastUsed)
+	dead := s.held == 0 && s.stalled() // a valid lease keeps even a silent session open
+	unneeded := s.slots == 0 && idle > s.keep
 	switch {
-	case s.held == 0 && s.Delay() > stallTimeout, s.slots == 0 && idle > s.keep:
+	case dead, unneeded:
 		s.remove()
 		return false
 	case s.held > 0:
-		if young := ListenDelay - time.Since(s.heldSince); young > 0 {
-			next = young
+		untilListen := ListenDelay - time.Since(s.heldSince)
+		if untilListen > 0 {
+			next = untilListen
 		}
 		s.updateListen()
-	case s.slots > 0:
-	case s.shortest >= 2*s.keep:
+	case s.slots > 0: // a statement is in flight
+	case s.shortest >= s.idleTimeout(): // it is idle, and no lock's TTL is in effect
 		s.updateListen()
-	case idle >= s.shortest/3: // the last lock's TTL would soon end the session
-		s.shortest = 2 * s.keep
+	case idle >= s.resetAfter(): // the last lock's TTL would soon end the session
+		s.shortest = s.idleTimeout()
 		s.Send(s.SQL.SetTimeout(s.pool.timeout("idle", s.shortest)))
 	default:
-		next = min(next, s.shortest/3-idle)
+		next = min(next, s.resetAfter()-idle)
 	}
 	s.check.Reset(next)
 	return true
@@ -175,16 +227,17 @@ func (s *Member) awaitExit(ctx context.Context) bool {
 	if s.Pooled() { // the pooler may give the process to the application at any moment
 		sql = s.SQL.Find()
 	}
-	for delay := 5 * time.Millisecond; ; delay = min(delay+delay/4, checkInterval) {
-		if rows, err := s.pool.Query(ctx, sql); err == nil && len(rows) == 0 {
+	delay := firstExitPoll
+	for {
+		rows, err := s.pool.Query(ctx, sql)
+		if err == nil && len(rows) == 0 {
 			return true
 		}
-		s.check.Reset(delay)
-		select {
-		case <-s.check.C:
-		case <-ctx.Done():
+		if !pace.Sleep(ctx, delay) {
 			return false
 		}
+		// A Release may be waiting for this, so the delay grows by a quarter and does not double.
+		delay = min(delay+delay/4, checkInterval)
 	}
 }
 
@@ -212,16 +265,33 @@ func (s *Member) remove() {
 	s.pool.members = slices.DeleteFunc(s.pool.members, func(other *Member) bool { return other == s })
 }
 
-func (s *Member) alive() bool { return !s.removed && (s.Session == nil || s.Err() == nil) }
+// alive reports whether the session is connecting or open.
+func (s *Member) alive() bool {
+	if s.removed {
+		return false
+	}
+	connecting := s.Session == nil
+	return connecting || s.Err() == nil
+}
 
-func (s *Member) shared() bool { return s.slots > 0 && s.waiter == nil && s.alive() }
+// shared reports whether the session has locks or attempts, and can take more.
+func (s *Member) shared() bool {
+	usedByLocks := s.slots > 0 && s.waiter == nil
+	return usedByLocks && s.alive()
+}
+
+// resetAfter is how long an idle session keeps the timeout of its last lock. A third of that timeout
+// spares a busy session the statement, and leaves time to send it.
+func (s *Member) resetAfter() time.Duration { return s.shortest / 3 }
 
 // updateListen makes the session listen for break requests if it holds enough locks or has held
 // one for ListenDelay, and otherwise stop. Every NOTIFY in the database wakes every listening session.
 func (s *Member) updateListen() {
 	from := s.pool.cfg.ListenFrom
 	lasting := s.held > 0 && time.Since(s.heldSince) >= ListenDelay
-	if want := from > 0 && (s.held >= from || lasting); want != s.listening {
+	qualifies := s.held >= from || lasting
+	want := from > 0 && qualifies
+	if want != s.listening {
 		s.listening = want
 		s.Send(s.SQL.Listen(want)) // if it fails, Break terminates the session instead
 	}
@@ -231,7 +301,8 @@ func (s *Member) updateListen() {
 func (s *Member) spread(ttl time.Duration) float64 {
 	shortest, longest := ttl, ttl
 	for need := range s.needs {
-		shortest, longest = min(shortest, need.TTL), max(longest, need.TTL)
+		shortest = min(shortest, need.TTL)
+		longest = max(longest, need.TTL)
 	}
 	return float64(longest) / float64(shortest)
 }
@@ -241,12 +312,12 @@ func (s *Member) cost(need Need) float64 {
 	cost := s.spread(need.TTL)
 	for other := range s.needs {
 		if other.NoExtend != need.NoExtend { // heartbeats would restart the other lock's timeout
-			cost *= 2
+			cost *= mixedPenalty
 			break
 		}
 	}
-	if s.Session != nil && s.Delay() > stallTimeout {
-		cost *= 1000
+	if s.Session != nil && s.stalled() {
+		cost *= stalledPenalty
 	}
 	return cost
 }

@@ -28,6 +28,8 @@ import (
 const (
 	// maxSpread is the ratio of longest to shortest TTL up to which locks share a session freely.
 	maxSpread = 1.25
+	// warnSpread is the ratio above which locks that have to share a session are worth a warning.
+	warnSpread = 2
 	// maxAttempts limits a session's attempts in flight, abandoned ones included. It bounds the
 	// work that a stall leaves behind, and that a renewal has to wait for.
 	maxAttempts = 128
@@ -72,7 +74,9 @@ type Pool struct {
 // New returns an empty Pool.
 func New(cfg Config) *Pool {
 	p := &Pool{
-		cfg: cfg, gate: backend.NewGate(), clock: clock.System(),
+		cfg:     cfg,
+		gate:    backend.NewGate(),
+		clock:   clock.System(),
 		waiters: make(chan struct{}, cfg.Waiters),
 		records: make(chan struct{}, cfg.Records),
 		places:  make(chan struct{}, cfg.Holders+cfg.Waiters+cfg.Records),
@@ -107,7 +111,8 @@ func (p *Pool) Reserve(ctx context.Context, need Need, prefer *Member) (*Slot, e
 
 // pick chooses the session for a lock. It requires p.mu.
 func (p *Pool) pick(need Need, prefer *Member) *Member {
-	if prefer != nil && prefer.shared() && prefer.cost(need) <= maxSpread {
+	available := prefer != nil && prefer.shared()
+	if available && prefer.cost(need) <= maxSpread {
 		return prefer
 	}
 	s, cost := p.closest(need)
@@ -117,7 +122,7 @@ func (p *Pool) pick(need Need, prefer *Member) *Member {
 	case s == nil || p.holders() < p.cfg.Holders:
 		return p.vacant("hold")
 	}
-	if s.spread(need.TTL) > 2 {
+	if s.spread(need.TTL) > warnSpread {
 		p.warnOnce.Do(func() {
 			p.gate.Go(func(ctx context.Context) {
 				p.cfg.Logger.WarnContext(ctx, "locks with very different TTLs share a PostgreSQL session, "+
@@ -136,7 +141,8 @@ func (p *Pool) closest(need Need) (best *Member, cost float64) {
 			continue
 		}
 		if c := s.cost(need); c < cost {
-			best, cost = s, c
+			best = s
+			cost = c
 		}
 	}
 	return best, cost
@@ -145,7 +151,8 @@ func (p *Pool) closest(need Need) (best *Member, cost float64) {
 // holders counts the sessions that hold locks or may be promoted to. It requires p.mu.
 func (p *Pool) holders() (n int) {
 	for _, s := range p.members {
-		if s.shared() || s.waiter != nil && s.waiter.Promotable {
+		promotable := s.waiter != nil && s.waiter.Promotable
+		if s.shared() || promotable {
 			n++
 		}
 	}
@@ -175,7 +182,8 @@ func (p *Pool) ReserveWaiter(ctx context.Context, need Need) (_ *Slot, queued in
 	// Promoted waiters may take about half of the holder sessions. The rest are for other TTLs.
 	promotable := p.cfg.Holders > 1 && 2*p.holders() < p.cfg.Holders
 	slot := p.vacant("wait").add(need)
-	slot.Promotable, slot.waiter, slot.turns = promotable, slot, p.waiters
+	slot.Promotable = promotable
+	slot.monopolize(p.waiters)
 	queued = p.queued
 	p.mu.Unlock()
 	return slot, queued, slot.await(ctx)
@@ -224,7 +232,8 @@ func (p *Pool) Exec(ctx context.Context, sql string) ([]wire.Row, error) {
 	var stale StaleSessions
 	for {
 		rows, err := p.execOnce(ctx, sql)
-		if !stale.Repeat(p, err) {
+		again := stale.Repeat(p, err)
+		if !again {
 			return rows, err
 		}
 	}
@@ -237,7 +246,7 @@ func (p *Pool) execOnce(ctx context.Context, sql string) ([]wire.Row, error) {
 	p.mu.Lock()
 	s := p.vacant("record")
 	slot := s.newSlot(Need{}, s.dialed)
-	s.waiter, slot.turns = slot, p.records
+	slot.monopolize(p.records)
 	p.mu.Unlock()
 	if err := slot.await(ctx); err != nil {
 		return nil, err
@@ -260,7 +269,8 @@ func (p *Pool) Control(ctx context.Context) (*session.Session, error) {
 		p.control = p.open("control")
 	}
 	s := p.control
-	if s.Session == nil || !s.ReadOnly { // else it soon closes, and the next looks for the primary
+	readOnly := s.Session != nil && s.ReadOnly
+	if !readOnly { // else it soon closes, and the next looks for the primary
 		s.lastUsed = time.Now()
 	}
 	p.mu.Unlock()
@@ -275,10 +285,12 @@ func (p *Pool) Control(ctx context.Context) (*session.Session, error) {
 func (p *Pool) Query(ctx context.Context, sql string) (rows []wire.Row, err error) {
 	for range 2 {
 		var s *session.Session
-		if s, err = p.Control(ctx); err != nil {
+		s, err = p.Control(ctx)
+		if err != nil {
 			break
 		}
-		if rows, err = s.Send(sql).Rows(ctx); !errors.Is(err, wire.ErrEnded) {
+		rows, err = s.Send(sql).Rows(ctx)
+		if !errors.Is(err, wire.ErrEnded) {
 			break
 		}
 	}
@@ -304,7 +316,8 @@ func (p *Pool) start(work func(context.Context) error) *task {
 		t.err = err
 		close(t.done)
 	}
-	if !p.gate.Go(func(ctx context.Context) { finish(work(ctx)) }) {
+	started := p.gate.Go(func(ctx context.Context) { finish(work(ctx)) })
+	if !started {
 		finish(locker.ErrClosed)
 	}
 	return t

@@ -12,6 +12,10 @@ import (
 // waiterTimeout is the idle timeout of a waiter that has not been granted its lock.
 const waiterTimeout = time.Second
 
+// maxHeartbeatAge limits how much of its TTL a lock gives up by sharing a heartbeat that has had its
+// reply. A lock with a short TTL gives up at most a hundredth.
+const maxHeartbeatAge = 100 * time.Millisecond
+
 // Slot is one lock's share of a session. From the grant until Free, the session's idle timeout is
 // at least the slot's TTL.
 type Slot struct {
@@ -22,7 +26,7 @@ type Slot struct {
 	Sequence int64
 
 	need       Need
-	ready      *task
+	ready      *task         // done when the session can serve the slot
 	turns      chan struct{} // the semaphore in which it has a place while it is the session's waiter
 	attempting bool          // it holds a place in attempts
 }
@@ -45,7 +49,8 @@ func (s *Slot) await(ctx context.Context) error {
 	}
 	s.pool.mu.Lock()
 	defer s.pool.mu.Unlock()
-	s.Sequence, s.attempting = s.sequence, true
+	s.Sequence = s.sequence
+	s.attempting = true
 	return nil
 }
 
@@ -59,7 +64,8 @@ func (s *Slot) SendAcquire(prefix string, attempt query.Attempt) *wire.Reply {
 		longest = max(longest, need.TTL)
 	}
 	s.shortest = min(s.shortest, longest)
-	attempt.Timeout, attempt.Sequence = s.pool.timeout("hold", longest), s.Sequence
+	attempt.Timeout = s.pool.timeout("hold", longest)
+	attempt.Sequence = s.Sequence
 	return s.Send(prefix + s.SQL.Acquire(attempt))
 }
 
@@ -78,12 +84,27 @@ func (s *Slot) WaitPrefix(key query.Key, mode query.Mode, limit time.Duration) s
 func (s *Slot) Heartbeat(after time.Time) (*wire.Reply, clock.Reading) {
 	s.pool.mu.Lock()
 	defer s.pool.mu.Unlock()
-	now, last := s.pool.clock.Now(), s.pingSent
-	recent := now.Mono.Sub(last.Mono) < min(s.need.TTL/100, 100*time.Millisecond)
-	if !last.Mono.After(after) || now.Parted(last) || !recent && s.ping.Complete() {
-		s.ping, s.pingSent = s.SendFirst(s.SQL.Ping()), now
+	now := s.pool.clock.Now()
+	if !s.canShareHeartbeat(after, now) {
+		s.ping = s.SendFirst(s.SQL.Ping())
+		s.pingSent = now
 	}
 	return s.ping, s.pingSent
+}
+
+// canShareHeartbeat reports whether the session's latest heartbeat can stand in for a new one. It
+// requires pool.mu.
+func (s *Slot) canShareHeartbeat(after time.Time, now clock.Reading) bool {
+	last := s.pingSent
+	if !last.Mono.After(after) { // it would not extend the lease
+		return false
+	}
+	if now.Parted(last) { // the machine may have been suspended since
+		return false
+	}
+	maxAge := min(s.need.TTL/100, maxHeartbeatAge)
+	recent := now.Mono.Sub(last.Mono) < maxAge
+	return recent || !s.ping.Complete()
 }
 
 // RefreshTokens makes the session prepare its token source again before the next slot uses it.
@@ -101,13 +122,16 @@ func (s *Slot) Pin() {
 	s.pool.mu.Lock()
 	defer s.pool.mu.Unlock()
 	s.endAttempt()
-	if s.held++; s.held == 1 {
+	s.held++
+	first := s.held == 1
+	if first {
 		s.heldSince = time.Now()
 	}
 	if !s.listening { // only maintain stops it, so that it rarely switches
 		s.updateListen()
 	}
-	if s.held == 1 && !s.listening && s.pool.cfg.ListenFrom > 0 {
+	listensLater := !s.listening && s.pool.cfg.ListenFrom > 0
+	if first && listensLater {
 		s.check.Reset(ListenDelay)
 	}
 }
@@ -123,16 +147,25 @@ func (s *Slot) Unpin() {
 func (s *Slot) Free() {
 	s.pool.mu.Lock()
 	defer s.pool.mu.Unlock()
-	if s.needs[s.need]--; s.needs[s.need] == 0 {
+	s.needs[s.need]--
+	if s.needs[s.need] == 0 {
 		delete(s.needs, s.need)
 	}
 	s.endAttempt()
-	if s.slots--; s.slots == 0 {
+	s.slots--
+	if s.slots == 0 {
 		s.lastUsed = time.Now()
-		if s.shortest/3 < checkInterval {
-			s.check.Reset(s.shortest / 3)
+		if s.resetAfter() < checkInterval {
+			s.check.Reset(s.resetAfter())
 		}
 	}
+}
+
+// monopolize gives the slot its session to itself. The caller has taken a place in turns, which
+// stopWaiting returns. It requires pool.mu.
+func (s *Slot) monopolize(turns chan struct{}) {
+	s.waiter = s
+	s.turns = turns
 }
 
 // endAttempt makes room for the next attempt and the next waiter. It requires pool.mu.

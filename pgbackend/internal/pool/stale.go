@@ -17,7 +17,8 @@ type StaleSessions struct {
 
 // Repeat reports whether err is the end of a session, and the call should try another.
 func (s *StaleSessions) Repeat(p *Pool, err error) bool {
-	if _, connecting := errors.AsType[DialError](err); connecting || !errors.Is(err, wire.ErrEnded) {
+	_, connecting := errors.AsType[DialError](err)
+	if connecting || !errors.Is(err, wire.ErrEnded) {
 		return false
 	}
 	p.mu.Lock()
@@ -39,7 +40,10 @@ func (p *Pool) probeIdle() {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	for _, s := range append([]*Member{p.control}, p.members...) {
-		idle := s != nil && s.Session != nil && s.slots == 0 && s.Delay() == 0
+		if s == nil || s.Session == nil { // it is not open yet
+			continue
+		}
+		idle := s.slots == 0 && s.Delay() == 0
 		if idle {
 			s.Send(s.SQL.Ping())
 		}

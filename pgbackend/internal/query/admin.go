@@ -34,7 +34,8 @@ func Inspect(sequence Sequence, keys ...Key) string {
 		}
 		return "ANY ('{" + strings.Join(ids, ",") + "}'::int8[])"
 	}
-	locks, queues := list(func(k Key) int64 { return k.Lock }), list(func(k Key) int64 { return k.Queue })
+	locks := list(func(k Key) int64 { return k.Lock })
+	queues := list(func(k Key) int64 { return k.Queue })
 	return fmt.Sprintf(`SET LOCAL lock_timeout = 1000;
 		SELECT kind, id, pid, application_name, host(client_addr),
 		(extract(epoch FROM backend_start) * 1e6)::int8,
@@ -79,7 +80,8 @@ func ParseBreak(payload string) (lock, token int64, ok bool) {
 
 // TerminateHolder ends process pid if it still holds the grant with this token.
 func TerminateHolder(k Key, token uint64, pid int) string {
-	return terminate(int64(pid), 2, int64(k.Marker)<<32|int64(token&(markerSpan-1)))
+	tokenMarker := int64(k.Marker)<<32 | int64(token&(markerSpan-1))
+	return terminate(int64(pid), 2, tokenMarker)
 }
 
 // Review returns whether the role may use PL/pgSQL, whether commits are durable, the number of

@@ -53,7 +53,8 @@ func markers(keyMarker, token string) (tokenMarker, epochMarker string) {
 func Token(marker int64, epochs []int64, newest int64) uint64 {
 	low := marker & (markerSpan - 1)
 	for _, epoch := range epochs {
-		if epoch&0xff == low>>32 {
+		agrees := epoch&0xff == low>>32 // both markers have bits 32 to 39 of the token
+		if agrees {
 			return uint64(epoch<<32 | low)
 		}
 	}

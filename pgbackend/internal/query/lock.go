@@ -72,10 +72,11 @@ type Attempt struct {
 // taken effect. So one statement returns the token, and a second takes the session locks. After
 // any error, either the caller knows the token to release or the session holds nothing.
 func (s Statements) Acquire(a Attempt) string {
-	name, yieldTo := "acquire", a.Key.Queue
+	name := "acquire"
 	if a.Sequence == 0 {
 		name = "acquire_xid"
 	}
+	yieldTo := a.Key.Queue
 	if a.Queued {
 		yieldTo = a.Key.Reserved
 	}

@@ -21,12 +21,19 @@ type Sequence string
 func ParseSequence(name string) (Sequence, error) {
 	parts := strings.Split(name, ".")
 	for i, part := range parts {
-		if part == "" || len(part) > 63 || len(parts) > 2 || strings.ContainsRune(part, 0) {
+		if len(parts) > 2 || !isIdentifier(part) {
 			return "", fmt.Errorf("invalid sequence name %q: want schema.name", name)
 		}
 		parts[i] = identifier(part)
 	}
 	return Sequence(strings.Join(parts, ".")), nil
+}
+
+// isIdentifier reports whether the server would keep s unchanged as a quoted name.
+func isIdentifier(s string) bool {
+	const maxLength = 63
+	fits := s != "" && len(s) <= maxLength
+	return fits && !strings.ContainsRune(s, 0)
 }
 
 func identifier(s string) string { return `"` + strings.ReplaceAll(s, `"`, `""`) + `"` }

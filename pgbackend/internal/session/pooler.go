@@ -37,7 +37,8 @@ func (d *Dialer) probe(ctx context.Context, s *Session, label string, notificati
 	if err := scan(ctx, s.Conn, query.ProbeListen, &s.ServerPID); err != nil {
 		return err
 	}
-	if err = comparePIDs(ctx, s, other); err == nil {
+	err = comparePIDs(ctx, s, other)
+	if err == nil {
 		err = awaitNotification(ctx, other, notifications)
 	}
 	unlistenErr := scan(ctx, s.Conn, query.ProbeUnlisten, new(int64))
@@ -64,7 +65,8 @@ func comparePIDs(ctx context.Context, s *Session, other *wire.Conn) error {
 	if err == nil {
 		err = scan(ctx, s.Conn, query.PID, &after)
 	}
-	if err == nil && (during != s.ServerPID || after != s.ServerPID) {
+	moved := during != s.ServerPID || after != s.ServerPID
+	if err == nil && moved {
 		return ErrMoved
 	}
 	return err

@@ -21,6 +21,15 @@ import (
 // SetupTimeout bounds each phase of opening a session.
 const SetupTimeout = 5 * time.Second
 
+const (
+	// claimTries is how many of a pooler's sessions dial tries, because one can be unfit by chance.
+	claimTries = 3
+	// quarantineLimit is how long a dead client's session is kept silent. It outlasts the usual TTLs.
+	quarantineLimit = time.Minute
+	// minVersion is the first server_version_num that has idle_session_timeout.
+	minVersion = 140000
+)
+
 var errInUse = errors.New("the pooler supplied a session that another client uses: " +
 	"set pool_mode=session and server_reset_query=DISCARD ALL")
 
@@ -64,7 +73,7 @@ func (d *Dialer) Dial(ctx context.Context, t query.Timeout, notify func(string))
 }
 
 func (d *Dialer) dial(ctx context.Context, t query.Timeout, notify func(string)) (_ *Session, err error) {
-	for range 3 {
+	for range claimTries {
 		s := &Session{SQL: query.Statements(rand.Int64())}
 		probes := make(chan string, 64)
 		s.Conn, err = d.connect(ctx, t.Label, func(payload string) {
@@ -77,7 +86,8 @@ func (d *Dialer) dial(ctx context.Context, t query.Timeout, notify func(string))
 		if err != nil {
 			return nil, err
 		}
-		if err = d.claim(ctx, s, t, probes); err == nil {
+		err = d.claim(ctx, s, t, probes)
+		if err == nil {
 			return s, nil
 		}
 		if errors.Is(err, errInUse) {
@@ -87,7 +97,8 @@ func (d *Dialer) dial(ctx context.Context, t query.Timeout, notify func(string))
 		s.Conn.Close()
 		// PgBouncer can deliver a stray first reply, and the role's statement_timeout can cancel
 		// the statement that lifts it.
-		if !errors.Is(err, wire.ErrUnexpectedReply) && pgerr.Code(err) != wire.QueryCanceled {
+		transient := errors.Is(err, wire.ErrUnexpectedReply) || pgerr.Code(err) == wire.QueryCanceled
+		if !transient {
 			break
 		}
 	}
@@ -130,7 +141,7 @@ func (d *Dialer) claim(ctx context.Context, s *Session, t query.Timeout, probes 
 	switch {
 	case err != nil:
 		return err
-	case version < 140000:
+	case version < minVersion:
 		return fmt.Errorf("PostgreSQL %d is not supported: version 14 or later is required", version/10000)
 	case standby:
 		return ErrStandby
@@ -171,7 +182,7 @@ func scan(ctx context.Context, conn *wire.Conn, sql string, dest ...any) error {
 // so that its idle timeout can end it.
 func (d *Dialer) quarantine(ctx context.Context, conn *wire.Conn) {
 	d.quarantined.Go(func() {
-		ctx, cancel := context.WithTimeout(ctx, time.Minute)
+		ctx, cancel := context.WithTimeout(ctx, quarantineLimit)
 		defer cancel()
 		select {
 		case <-conn.Done():

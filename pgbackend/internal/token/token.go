@@ -45,8 +45,11 @@ type Source struct {
 func (t *Source) Find(ctx context.Context, s *session.Session) (int64, error) {
 	existed := t.found.Load()
 	oid, err := t.Lookup(ctx, s)
-	if err == nil && oid == 0 && t.Create && !t.denied.Load() {
-		if err = t.create(ctx, s); err == nil {
+	missing := err == nil && oid == 0
+	mayCreate := t.Create && !t.denied.Load()
+	if missing && mayCreate {
+		err = t.create(ctx, s)
+		if err == nil {
 			oid, err = t.Lookup(ctx, s)
 		}
 	}
@@ -119,7 +122,11 @@ func (t *Source) Highest() int64 { return t.highest.Load() }
 func (t *Source) Record(token int64) {
 	for {
 		old := t.highest.Load()
-		if token <= old || t.highest.CompareAndSwap(old, token) {
+		if token <= old {
+			return
+		}
+		stored := t.highest.CompareAndSwap(old, token)
+		if stored {
 			return
 		}
 	}

@@ -84,8 +84,12 @@ func Connect(ctx context.Context, config *pgconn.Config, notify func(payload str
 
 func start(from *pgconn.HijackedConn, notify func(string)) *Conn {
 	c := &Conn{
-		PID: from.PID, socket: from.Conn, frontend: from.Frontend, notify: notify,
-		wake: make(chan struct{}, 1), done: make(chan struct{}),
+		PID:      from.PID,
+		socket:   from.Conn,
+		frontend: from.Frontend,
+		notify:   notify,
+		wake:     make(chan struct{}, 1),
+		done:     make(chan struct{}),
 	}
 	c.loops.Go(c.write)
 	c.loops.Go(func() { c.finish(c.read()) })
@@ -131,7 +135,7 @@ func (c *Conn) insert(at int, sql string) *Reply {
 
 // flush passes to the writer the statements that may be in flight. It requires c.mu.
 func (c *Conn) flush() {
-	for c.written < len(c.pending) && (c.pipelined || c.written == 0) {
+	for c.written < len(c.pending) && c.hasRoom() {
 		r := c.pending[c.written]
 		c.queue(&pgproto3.Query{String: r.sql})
 		r.sql = ""
@@ -143,6 +147,9 @@ func (c *Conn) flush() {
 		c.terminated = true
 	}
 }
+
+// hasRoom reports whether one more statement may be in flight. It requires c.mu.
+func (c *Conn) hasRoom() bool { return c.pipelined || c.written == 0 }
 
 // queue requires c.mu.
 func (c *Conn) queue(message pgproto3.FrontendMessage) {
@@ -162,7 +169,7 @@ func (c *Conn) write() {
 			return
 		}
 		c.mu.Lock()
-		batch, c.out = c.out, batch[:0]
+		batch, c.out = c.out, batch[:0] // swaps the two buffers
 		last := c.terminated
 		c.mu.Unlock()
 		if len(batch) == 0 {
@@ -229,7 +236,9 @@ func (c *Conn) deliver(message pgproto3.BackendMessage) error {
 		r.err = pgconn.ErrorResponseToPgError(m)
 	case *pgproto3.ReadyForQuery:
 		c.pending[0] = nil
-		c.pending, c.written, c.progress = c.pending[1:], c.written-1, time.Now()
+		c.pending = c.pending[1:]
+		c.written--
+		c.progress = time.Now()
 		close(r.done)
 		c.flush()
 	}
@@ -245,7 +254,8 @@ func (c *Conn) finish(cause error) {
 		r.err = c.err
 		close(r.done)
 	}
-	c.pending, c.written = nil, 0
+	c.pending = nil
+	c.written = 0
 	close(c.done)
 }
 

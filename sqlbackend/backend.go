@@ -55,7 +55,9 @@ func New(ctx context.Context, db *sql.DB, dialect Dialect, opts Options) (*Backe
 	s := &store{pool: newPool(db, opts.OwnsDB, statements.activity), sql: statements, mayCreate: !opts.WithoutDDL}
 	s.durability.logger = cmp.Or(opts.Logger, slog.New(slog.DiscardHandler))
 	var b *Backend
-	if err = backend.Wrap(string(dialect), "open", "", err); err == nil {
+	if err != nil {
+		err = backend.Wrap(string(dialect), "open", "", err)
+	} else {
 		b, err = open(ctx, s, dialect, opts)
 	}
 	if err != nil {
@@ -129,12 +131,15 @@ func (s *store) setUp(ctx context.Context) (settings, error) {
 	if err != nil {
 		return nil, s.explain(err)
 	}
-	if _, err = s.Get(ctx, floorKey); classify(err) != pgerr.MissingTable || !s.mayCreate {
+	_, err = s.Get(ctx, floorKey)
+	missing := classify(err) == pgerr.MissingTable
+	if !missing || !s.mayCreate {
 		return server, err
 	}
 	// On PostgreSQL, IF NOT EXISTS can fail when another process creates the table at the same time.
 	createErr := s.explain(s.createTable(ctx, s.sql.create))
-	if _, err = s.Get(ctx, floorKey); err != nil && createErr != nil {
+	_, err = s.Get(ctx, floorKey)
+	if err != nil && createErr != nil {
 		err = createErr
 	}
 	return server, err
@@ -142,7 +147,7 @@ func (s *store) setUp(ctx context.Context) (settings, error) {
 
 func (s *store) createTable(ctx context.Context, statement string) error {
 	_, err := trusted(ctx, s, writing, func(c session) (int64, error) {
-		if err := c.verify("SELECT " + s.sql.state + " LIMIT 1"); err != nil {
+		if err := c.verify(s.sql.selectState()); err != nil {
 			return 0, err
 		}
 		return c.exec(statement)

@@ -32,7 +32,7 @@ func Schema(dialect Dialect, table string) (string, error) {
 type syntax struct {
 	defaultTable string
 	quote        string // encloses an identifier
-	numbered     bool   // arguments are written $1, $2, ...
+	numbered     bool   // arguments are written $1, $2, ...; true only for PostgreSQL
 	now          string // the start of the statement, in microseconds since 1970
 	empty        string // the empty string, which MariaDB's sql_mode can turn into NULL
 	byKey        string // makes an UPDATE lock only the rows that it names
@@ -139,23 +139,28 @@ func (d Dialect) statements(table string) (statements, error) {
 	if !tableName.MatchString(table) {
 		return statements{}, errors.New("invalid table: want name or schema.name, each of 1 to 63 letters, digits, _ or -")
 	}
-	if s.name = table; strings.Contains(table, ".") {
+	s.name = table
+	if strings.Contains(table, ".") {
 		s.schema, s.name, _ = strings.Cut(table, ".")
 	}
 	return s, nil
 }
 
+// qualify quotes the name of a table in the lock table's schema.
 func (s statements) qualify(name string) string {
 	if s.schema == "" {
 		return s.quote + name + s.quote
 	}
-	return s.quote + strings.ReplaceAll(s.schema, s.quote, s.quote+s.quote) + s.quote + "." + s.quote + name + s.quote
+	schema := strings.ReplaceAll(s.schema, s.quote, s.quote+s.quote) // one from the server can contain quotes
+	return s.quote + schema + s.quote + "." + s.quote + name + s.quote
 }
 
 // expanded returns a copy of s in which the templates have become statements.
 func (s statements) expanded() statements {
 	s.table = s.qualify(s.name)
-	s.create, s.insert, s.raiseFloor = s.expand(s.create), s.expand(s.insert), s.expand(s.raiseFloor)
+	s.create = s.expand(s.create)
+	s.insert = s.expand(s.insert)
+	s.raiseFloor = s.expand(s.raiseFloor)
 
 	// The constant row supplies the time when the table has neither the key nor a floor.
 	s.get = s.expand(`SELECT {entry} FROM {table} WHERE lock_key IN ({text}, {empty})
@@ -193,8 +198,16 @@ func (s *statements) expand(template string) string {
 		optional = "?"
 	}
 	text := strings.NewReplacer(
-		"{table}", s.table, "{columns}", columns, "{entry}", columns+", "+s.now+", "+s.state, "{now}", s.now,
-		"{empty}", s.empty, "{text}", optional, "{byKey}", s.byKey, "{limit}", s.limit, "{state}", s.state, "{mayWrite}", s.mayWrite,
+		"{table}", s.table,
+		"{columns}", columns,
+		"{entry}", columns+", "+s.now+", "+s.state,
+		"{now}", s.now,
+		"{empty}", s.empty,
+		"{text}", optional,
+		"{byKey}", s.byKey,
+		"{limit}", s.limit,
+		"{state}", s.state,
+		"{mayWrite}", s.mayWrite,
 	).Replace(template)
 	if !s.numbered {
 		return text

@@ -62,14 +62,20 @@ type durability struct {
 	lastSeen time.Time // when a weaker level was last used
 }
 
+// observe records the level with which a write has committed.
 func (d *durability) observe(ctx context.Context, level string) {
-	if isWeaker(level, d.atOpen) && d.isNews(level) {
+	if !isWeaker(level, d.atOpen) {
+		return
+	}
+	news := d.noteDrop(level)
+	if news {
 		d.logger.WarnContext(ctx, "durability has dropped: the server's synchronous_commit was lowered, so a failover or crash can free locks",
 			"backend", string(Postgres), "was", d.atOpen, "now", level)
 	}
 }
 
-func (d *durability) isNews(level string) bool {
+// noteDrop records the use of a weaker level, and reports whether that is worth a warning.
+func (d *durability) noteDrop(level string) bool {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	news := time.Since(d.lastSeen) > forgetDrop || isWeaker(level, d.reported)

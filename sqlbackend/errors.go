@@ -86,12 +86,25 @@ var (
 // isUnfit reports whether a statement had no effect because of its session's state.
 func isUnfit(err error) bool {
 	const inTransaction = "1568" // ER_CANT_CHANGE_TX_CHARACTERISTICS
-	return err != nil && (errors.Is(err, errUnfit) || mysqlNumber(err) == inTransaction)
+	if err == nil {
+		return false
+	}
+	return errors.Is(err, errUnfit) || mysqlNumber(err) == inTransaction
 }
 
-// isLockTimeout reports whether the server ended a statement's wait for a row or a table.
-func isLockTimeout(err error) bool { return pgerr.Code(err) == "55P03" || mysqlNumber(err) == "1205" }
+// mayHaveWritten reports whether a statement has failed in a way that leaves its outcome unknown.
+func mayHaveWritten(err error) bool { return err != nil && !classify(err).Refused() }
 
+// isLockTimeout reports whether the server ended a statement's wait for a row or a table.
+func isLockTimeout(err error) bool {
+	const (
+		postgres = "55P03" // lock_not_available
+		mysql    = "1205"  // ER_LOCK_WAIT_TIMEOUT
+	)
+	return pgerr.Code(err) == postgres || mysqlNumber(err) == mysql
+}
+
+// classify returns the kind of an error from either database.
 func classify(err error) pgerr.Kind {
 	switch {
 	case err == nil:

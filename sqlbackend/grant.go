@@ -57,7 +57,8 @@ type grants struct {
 func (g *grants) setClock(serverTime time.Time) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	g.serverTime, g.received = serverTime, time.Now()
+	g.serverTime = serverTime
+	g.received = time.Now()
 }
 
 // begin returns the stamp for a statement. It returns false if the request has one without a reply.
@@ -70,7 +71,8 @@ func (g *grants) begin(id string) (stamp int64, ok bool) {
 	if g.unanswered == nil {
 		g.unanswered = make(map[string]int64)
 	}
-	stamp = g.serverTime.Add(time.Since(g.received) - stampLag).UnixMicro()
+	serverNow := g.serverTime.Add(time.Since(g.received)) // an estimate
+	stamp = serverNow.Add(-stampLag).UnixMicro()
 	g.unanswered[id] = stamp
 	return stamp, true
 }
@@ -118,12 +120,12 @@ func (s *store) Grant(ctx context.Context, g backend.Grant) (casbackend.Entry, c
 		if !ok {
 			return reply, errUnconfirmed
 		}
-		if g.Finished() {
+		if g.Finished() { // checked after begin, so that a later withdrawal finds a stamp to bar
 			s.grants.end(g.ID, stamp)
 			return reply, errors.ErrUnsupported
 		}
 		reply, err = s.sendGrant(c, g, stamp)
-		unknown = err != nil && !classify(err).Refused()
+		unknown = mayHaveWritten(err)
 		if !unknown || endedByServer(err) {
 			s.grants.end(g.ID, stamp)
 		}
@@ -155,7 +157,7 @@ func (s *store) sendGrant(c session, g backend.Grant, stamp int64) (reply grantR
 			Now:     time.UnixMicro(now),
 		}
 		s.grants.setClock(reply.seen.Now)
-		if commitLevel.Valid {
+		if commitLevel.Valid { // only a write returns one
 			reply.version = casbackend.Version(version)
 			s.durability.observe(c.ctx, commitLevel.String)
 		}

@@ -34,11 +34,14 @@ func Guard(ctx context.Context, tx *sql.Tx, dialect Dialect, key string, token u
 	return backend.Wrap(string(dialect), "guard", key, guard(ctx, tx, dialect, key, token))
 }
 
+// maxToken is the highest token that any backend issues.
+const maxToken = 1 << 53
+
 func guard(ctx context.Context, tx *sql.Tx, dialect Dialect, key string, token uint64) (err error) {
 	var highest uint64
 	var schema string
 	switch {
-	case token == 0 || token > 1<<53:
+	case token == 0 || token > maxToken:
 		return fmt.Errorf("invalid token %d", token)
 	case len(key) > locker.MaxKeyLength:
 		return fmt.Errorf("the key has %d bytes: the limit is %d", len(key), locker.MaxKeyLength)

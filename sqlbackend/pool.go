@@ -56,19 +56,35 @@ type flight struct {
 // connectTimeout backs up the driver's own limit, which may not cover the handshake.
 const connectTimeout = 10 * time.Second
 
+// defaultSlots is the number of slots if the *sql.DB has no limit.
+const defaultSlots = 16
+
+// slotCount returns how many statements may be in flight at once.
+func slotCount(db *sql.DB, owned bool) int {
+	limit := db.Stats().MaxOpenConnections
+	switch {
+	case limit <= 0:
+		return defaultSlots
+	case owned:
+		return max(1, limit-1) // the watchdog needs one connection
+	}
+	return max(1, limit/2) // the application keeps the other half
+}
+
 func newPool(db *sql.DB, owned bool, activity string) *pool {
-	size := 16
-	if limit := db.Stats().MaxOpenConnections; limit > 0 && owned {
-		size = max(1, limit-1) // the watchdog needs one
-	} else if limit > 0 {
-		size = max(1, limit/2)
-	}
+	size := slotCount(db, owned)
 	p := &pool{
-		db: db, owned: owned, slots: newSlots(size), recordSlots: newSlots(max(1, size/2)), gate: backend.NewGate(),
-		tag: "/* locker " + rand.Text()[:10] + " ", activity: activity,
-		sent: map[*flight]time.Time{}, suspect: make(chan struct{}, 1),
+		db:          db,
+		owned:       owned,
+		slots:       newSlots(size),
+		idleLimit:   size + 1,
+		recordSlots: newSlots(max(1, size/2)),
+		gate:        backend.NewGate(),
+		tag:         "/* locker " + rand.Text()[:10] + " ",
+		activity:    activity,
+		sent:        map[*flight]time.Time{},
+		suspect:     make(chan struct{}, 1),
 	}
-	p.idleLimit = size + 1
 	p.gate.Go(p.watch)
 	return p
 }
@@ -120,7 +136,8 @@ func (s session) texts(statement string, args ...any) (table [][]string, err err
 		if err != nil {
 			return err
 		}
-		cells, dest := make([]sql.NullString, len(names)), make([]any, len(names))
+		cells := make([]sql.NullString, len(names))
+		dest := make([]any, len(names))
 		for i := range cells {
 			dest[i] = &cells[i]
 		}
@@ -148,35 +165,40 @@ const maxRollbacks = 10
 // The server ends a lock wait in less than half of the time that a call may take, so send is also
 // repeated once after that. A batch is not, because it would block its other rows again.
 func run[T any](ctx context.Context, p *pool, priority priority, send func(session) (T, error)) (T, error) {
-	spares, rollbacks, unknown := 1, maxRollbacks, error(nil)
-	mayWaitAgain := priority != renewing && priority != collecting
+	rollbacksLeft := maxRollbacks
+	isBatch := priority == renewing || priority == collecting
+	mayWaitAgain := !isBatch
+	spareConns := 1
 	if !p.owned {
-		spares += p.db.Stats().Idle
+		spareConns += p.db.Stats().Idle
 	}
+	unknown := false // a try may have had an effect
 	for {
 		result, sent, err := try(ctx, p, priority, send)
+		if err == nil {
+			return result, nil
+		}
 		kind := classify(err)
-		if sent && err != nil && !kind.Refused() && !isUnfit(err) {
-			unknown = err
+		noEffect := !sent || kind.Refused() || isUnfit(err)
+		if !noEffect {
+			unknown = true
 		}
 		switch {
-		case err == nil:
-			return result, nil
-		case !sent || ctx.Err() != nil:
-		case kind == pgerr.RolledBack && rollbacks > 0:
-			rollbacks--
+		case !sent, ctx.Err() != nil: // there was no connection, or the caller has left
+		case kind == pgerr.RolledBack && rollbacksLeft > 0:
+			rollbacksLeft--
 			continue
 		case isLockTimeout(err) && mayWaitAgain:
 			mayWaitAgain = false
 			continue
-		case spoilsConnection(err) && spares > 0:
-			spares--
+		case spoilsConnection(err) && spareConns > 0:
+			spareConns--
 			continue
 		}
 		if kind.Outage() {
 			err = backend.Unavailable(err)
 		}
-		if unknown == nil {
+		if !unknown {
 			err = backend.Refused(err)
 		}
 		return result, err
@@ -201,18 +223,21 @@ func try[T any](ctx context.Context, p *pool, priority priority, send func(sessi
 		defer abort(nil)
 		defer context.AfterFunc(lifetime, func() { abort(locker.ErrClosed) })()
 		conn, err := p.connect(detached)
-		if err == nil {
-			if decided.CompareAndSwap(false, true) {
-				f := &flight{tag: p.tagFor(conn, slot), sent: time.Now(), abort: abort}
-				untrack := p.track(f)
-				result, err = send(session{detached, conn, f.tag})
-				untrack()
-			}
-			if err != nil && detached.Err() != nil {
-				err = context.Cause(detached)
-			}
-			p.release(conn, err)
+		if err != nil {
+			done <- err
+			return
 		}
+		callerWaits := decided.CompareAndSwap(false, true)
+		if callerWaits {
+			f := &flight{tag: p.tagFor(conn, slot), sent: time.Now(), abort: abort}
+			untrack := p.track(f)
+			result, err = send(session{detached, conn, f.tag})
+			untrack()
+		}
+		if err != nil && detached.Err() != nil {
+			err = context.Cause(detached) // from the watchdog or Close
+		}
+		p.release(conn, err)
 		done <- err
 	})
 	if !started {
@@ -223,7 +248,8 @@ func try[T any](ctx context.Context, p *pool, priority priority, send func(sessi
 	case err := <-done:
 		return result, decided.Load(), err
 	case <-ctx.Done():
-		return zero, decided.Swap(true), ctx.Err()
+		sent = decided.Swap(true) // if send has not been called, it now never will be
+		return zero, sent, ctx.Err()
 	}
 }
 
@@ -240,6 +266,7 @@ func (p *pool) tagFor(conn *sql.Conn, slot int) string {
 	return p.tag + id + " */ "
 }
 
+// take waits for a slot. A write of a record first waits for one of recordSlots.
 func (p *pool) take(ctx context.Context, priority priority) (slot int, free func(), err error) {
 	leave := func() {}
 	if priority == recording {
@@ -249,11 +276,16 @@ func (p *pool) take(ctx context.Context, priority priority) (slot int, free func
 		}
 		leave = func() { p.recordSlots.put(place) }
 	}
-	if slot, err = p.slots.take(ctx, priority); err != nil {
+	slot, err = p.slots.take(ctx, priority)
+	if err != nil {
 		leave()
 		return 0, nil, err
 	}
-	return slot, func() { p.slots.put(slot); leave() }, nil
+	free = func() {
+		p.slots.put(slot)
+		leave()
+	}
+	return slot, free, nil
 }
 
 func (p *pool) connect(ctx context.Context) (*sql.Conn, error) {

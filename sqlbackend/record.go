@@ -46,7 +46,9 @@ type recordSQL struct {
 // to be shortened.
 func (s *statements) recordStatements() recordSQL {
 	const suffix = "_records"
-	r := recordSQL{table: s.qualify(s.name[:min(len(s.name), 63-len(suffix))] + suffix)}
+	const maxName = 63 // on PostgreSQL
+	stem := s.name[:min(len(s.name), maxName-len(suffix))]
+	r := recordSQL{table: s.qualify(stem + suffix)}
 	if s.numbered {
 		r.Statements = pgrecord.New(r.table)
 		r.Claim += ", CASE WHEN " + s.mayWrite + " THEN 0 END"
@@ -85,11 +87,13 @@ func mysqlRecords(table, mayWrite string) pgrecord.Statements {
 }
 
 func (s *store) writeArgs(rec locker.Record) []any {
-	key, token, seq, value := []byte(rec.Key), int64(rec.Token), int64(rec.Seq), rec.Value
+	key := []byte(rec.Key)
+	token := int64(rec.Token)
+	seq := int64(rec.Seq)
 	if s.sql.numbered {
-		return []any{s.sql.name, key, token, seq, value}
+		return []any{s.sql.name, key, token, seq, rec.Value}
 	}
-	return []any{rand.Text(), seq, value, s.sql.name, key, token, seq}
+	return []any{rand.Text(), seq, rec.Value, s.sql.name, key, token, seq}
 }
 
 // record executes a statement that selects a token, seq, value and sessionState, or no row.
@@ -120,7 +124,8 @@ func (s *store) ClaimRecord(ctx context.Context, key string, token uint64) (lock
 	rec, err := trusted(ctx, s, recording, claim)
 	if classify(err) == pgerr.MissingTable && s.mayCreate {
 		createErr := s.createTable(ctx, s.records.Create)
-		if rec, err = trusted(ctx, s, recording, claim); err != nil && createErr != nil {
+		rec, err = trusted(ctx, s, recording, claim)
+		if err != nil && createErr != nil {
 			err = createErr
 		}
 	}
@@ -145,17 +150,19 @@ func (s *store) changeRecord(ctx context.Context, noMatch error, statement strin
 	var unknown bool // an earlier try may have changed the row
 	rows, err := trusted(ctx, s, recording, func(c session) (int64, error) {
 		rows, err := c.exec(statement, args()...)
+		mayBeOwnDoing := unknown && noMatch != nil // so noMatch could be a false answer
 		switch {
 		case err != nil:
-			unknown = unknown || !classify(err).Refused()
-		case rows == 0 && unknown && noMatch != nil:
+			unknown = unknown || mayHaveWritten(err)
+		case rows == 0 && mayBeOwnDoing:
 			err = errUnconfirmed
 		case rows == 0:
-			err = c.verify("SELECT " + s.sql.state + " LIMIT 1") // the statement may not have been allowed to write
+			err = c.verify(s.sql.selectState()) // the statement may not have been allowed to write
 		}
 		return rows, err
 	})
-	if err == nil && rows == 0 || classify(err) == pgerr.MissingTable {
+	noRow := err == nil && rows == 0
+	if noRow || classify(err) == pgerr.MissingTable {
 		return noMatch
 	}
 	return explain(err, s.records.table, s.records.Create)

@@ -30,7 +30,7 @@ func (s *store) Renew(ctx context.Context, entries []casbackend.Entry) ([]casbac
 		stored, err := c.entries(s.sql.read(len(keys)), keys...)
 		for i, e := range entries {
 			if slices.ContainsFunc(stored, func(got casbackend.Entry) bool {
-				return got.Key == e.Key && got.Version == version && got.ID == e.ID && got.Token == e.Token && got.TTL == e.TTL
+				return got.Version == version && sameLease(got, e)
 			}) {
 				versions[i] = version
 			}
@@ -38,6 +38,11 @@ func (s *store) Renew(ctx context.Context, entries []casbackend.Entry) ([]casbac
 		return versions, err
 	})
 	return versions, s.explain(err)
+}
+
+// sameLease reports whether two entries are of one lease, whatever their versions.
+func sameLease(a, b casbackend.Entry) bool {
+	return a.Key == b.Key && a.ID == b.ID && a.Token == b.Token && a.TTL == b.TTL
 }
 
 // sendRenewal returns the number of rows that it has renewed.
@@ -103,7 +108,9 @@ func array(entries []casbackend.Entry, appendElement func([]byte, casbackend.Ent
 }
 
 func appendKey(b []byte, e casbackend.Entry) []byte {
-	return append(hex.AppendEncode(append(b, `"\\x`...), []byte(e.Key)), '"')
+	b = append(b, `"\\x`...)
+	b = hex.AppendEncode(b, []byte(e.Key))
+	return append(b, '"')
 }
 
 func paddedKeys(entries []casbackend.Entry) []any {

@@ -40,13 +40,15 @@ func (s *store) review(ctx context.Context) ([]locker.Finding, error) {
 		"DELETE FROM {table} WHERE lock_key = {empty} AND token < 0 {limit}",
 	} {
 		if err := s.exec(ctx, collecting, s.sql.expand(probe)); classify(err) == pgerr.Denied {
-			permissions.Severity, permissions.Message = locker.SeverityWarning, err.Error()
+			permissions.Severity = locker.SeverityWarning
+			permissions.Message = err.Error()
 		} else if err != nil {
 			return nil, err
 		}
 	}
 	if s.postgresSays(ctx, "SELECT row_security_active($1::text)", s.sql.table) {
-		permissions.Severity, permissions.Message = locker.SeverityWarning, rowSecurityAdvice(s.sql.table)
+		permissions.Severity = locker.SeverityWarning
+		permissions.Message = rowSecurityAdvice(s.sql.table)
 	}
 	findings := []locker.Finding{
 		persistence,
@@ -88,5 +90,8 @@ func (s *store) postgresSays(ctx context.Context, query string, args ...any) boo
 		return false
 	}
 	rows, err := run(ctx, s.pool, collecting, func(c session) ([][]string, error) { return c.texts(query, args...) })
-	return err == nil && len(rows) == 1 && rows[0][0] == "true"
+	if err != nil || len(rows) != 1 {
+		return false
+	}
+	return rows[0][0] == "true"
 }

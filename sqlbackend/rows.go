@@ -35,13 +35,17 @@ func (s settings) rowAccess() rowAccess {
 func (s settings) mysqlSkipsLocked() bool {
 	version := s["version"]
 	numbers := mysqlVersion.FindStringSubmatch(version)
-	if numbers == nil || strings.Contains(version, "tidb") || strings.Contains(version, "vitess") {
+	imitator := strings.Contains(version, "tidb") || strings.Contains(version, "vitess")
+	if numbers == nil || imitator {
 		return false
 	}
 	major, _ := strconv.Atoi(numbers[1]) // they are digits
 	minor, _ := strconv.Atoi(numbers[2])
 	if strings.Contains(version, "mariadb") {
-		return major > 10 || major == 10 && minor >= 6
+		if major == 10 {
+			return minor >= 6
+		}
+		return major > 10
 	}
 	return major >= 8
 }

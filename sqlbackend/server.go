@@ -47,13 +47,17 @@ func (s settings) commitLevel() string {
 // durable reports whether a commit is known to wait until it is in the log.
 func (s settings) durable() bool {
 	level := s.commitLevel()
-	return level != "" && level != "off" || s.is("innodb_flush_log_at_trx_commit", "1", "3")
+	postgres := level != "" && level != "off"
+	mysql := s.is("innodb_flush_log_at_trx_commit", "1", "3")
+	return postgres || mysql
 }
 
 // unsynced reports whether a power loss is known to lose commits.
 func (s settings) unsynced() bool {
-	return s.commitLevel() == "off" || s.is("fsync", "off") || s.is("innodb_flush_log_at_trx_commit", "0", "2") ||
-		s.is("log_bin", "on") && !s.is("sync_binlog", "1", "")
+	postgres := s.commitLevel() == "off" || s.is("fsync", "off")
+	redoLog := s.is("innodb_flush_log_at_trx_commit", "0", "2")
+	binaryLog := s.is("log_bin", "on") && !s.is("sync_binlog", "1", "")
+	return postgres || redoLog || binaryLog
 }
 
 // trust holds the conditions under which a statement counts. They are part of each statement, because
@@ -64,13 +68,16 @@ type trust struct {
 	before   []string // statements for what the others cannot check, at a round trip each
 }
 
+// selectState returns a statement that selects the sessionState.
+func (t trust) selectState() string { return "SELECT " + t.state + " LIMIT 1" }
+
 // sessionState says whether a statement's result can be trusted.
 type sessionState int
 
-// The other state is 0.
+// The SQL yields these numbers, or 0 if the result can be trusted.
 const (
-	stateReadOnly sessionState = 1
-	stateUnfit    sessionState = 2
+	stateReadOnly sessionState = 1 // the server is not the writable primary
+	stateUnfit    sessionState = 2 // the session would not commit or replicate a write
 )
 
 func (s sessionState) err() error {
@@ -111,7 +118,8 @@ func mysqlTrust(server settings, owned bool) trust {
 	t.mayWrite = primary + " AND " + fit
 	if server.replicatesStatements() {
 		// A replica would evaluate the condition again, and skip the write.
-		t.mayWrite, t.before = "true", append(t.before, "SELECT "+t.state+" LIMIT 1")
+		t.mayWrite = "true"
+		t.before = append(t.before, t.selectState())
 	}
 	return t
 }
@@ -136,7 +144,9 @@ func (s *store) mysqlDatabase(ctx context.Context) (string, error) {
 	read := func(strict bool) (string, error) {
 		return run(ctx, s.pool, reading, func(c session) (string, error) {
 			changes, err := c.texts("SHOW SESSION STATUS LIKE 'Com_change_db'")
-			if strict && err == nil && len(changes) == 1 && changes[0][1] != "0" {
+			counted := err == nil && len(changes) == 1
+			hasRunUse := counted && changes[0][1] != "0"
+			if strict && hasRunUse {
 				return "", errUnfit
 			}
 			rows, err := c.texts("SELECT DATABASE() LIMIT 1")

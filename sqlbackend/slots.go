@@ -10,12 +10,12 @@ import (
 type priority int
 
 const (
-	renewing  priority = iota
-	writing            // releases, and acquires that have found the key free
-	recording          // writes of records, which may wait for a caller's transaction
-	reading
-	collecting
-	priorities
+	renewing   priority = iota
+	writing             // releases, and acquires that have found the key free
+	recording           // writes of records, which may wait for a caller's transaction
+	reading             // reads, and grants in one statement
+	collecting          // clean-up, and Review
+	priorities          // the number of priorities
 )
 
 // slots is a semaphore whose permits are numbered. It serves waiters by priority, and then in order.

@@ -35,6 +35,8 @@ var (
 	_ casbackend.Deleter = (*store)(nil)
 )
 
+// Get reads the key's row, the floor's row and a constant row. If the key has none, the other two
+// supply the floor and the time.
 func (s *store) Get(ctx context.Context, key string) (casbackend.Entry, error) {
 	entries, err := s.query(ctx, reading, s.sql.get, []byte(key))
 	var missing casbackend.Entry
@@ -43,7 +45,8 @@ func (s *store) Get(ctx context.Context, key string) (casbackend.Entry, error) {
 		if e.Key != floorKey {
 			return e, nil
 		}
-		missing.Token, missing.Now = max(missing.Token, e.Token), e.Now
+		missing.Token = max(missing.Token, e.Token)
+		missing.Now = e.Now
 	}
 	return missing, err
 }
@@ -51,17 +54,14 @@ func (s *store) Get(ctx context.Context, key string) (casbackend.Entry, error) {
 // Put reports a conflict if the statement may not write, or the row is locked. The Get that follows
 // finds the first, and casbackend outlasts the second.
 func (s *store) Put(ctx context.Context, key string, old casbackend.Version, rec casbackend.Record) (casbackend.Version, error) {
-	version, holder, token, ttl := rand.Text(), []byte(rec.Holder), int64(rec.Token), int64(rec.TTL)
-	statement, args := s.sql.insert, []any{[]byte(key), version, rec.ID, holder, token, ttl, token}
-	if old != "" {
-		statement, args = s.sql.update, s.sql.access.updateArgs([]any{version, rec.ID, holder, token, ttl}, []any{[]byte(key), string(old)})
-	}
+	version := rand.Text()
+	statement, args := s.sql.put(key, old, version, rec)
 	var unknown bool // an earlier try may have changed the row
 	_, err := trusted(ctx, s, writing, func(c session) (int64, error) {
 		rows, err := c.exec(statement, args...)
 		switch {
 		case err != nil:
-			unknown = unknown || !classify(err).Refused()
+			unknown = unknown || mayHaveWritten(err)
 		case rows == 0 && unknown:
 			err = errUnconfirmed
 		case rows == 0:
@@ -70,6 +70,19 @@ func (s *store) Put(ctx context.Context, key string, old casbackend.Version, rec
 		return rows, err
 	})
 	return casbackend.Version(version), s.explain(err)
+}
+
+// put returns the statement that writes rec over version old, and its arguments.
+func (s *statements) put(key string, old casbackend.Version, version string, rec casbackend.Record) (string, []any) {
+	holder := []byte(rec.Holder)
+	token := int64(rec.Token)
+	ttl := int64(rec.TTL)
+	if old == "" {
+		return s.insert, []any{[]byte(key), version, rec.ID, holder, token, ttl, token}
+	}
+	set := []any{version, rec.ID, holder, token, ttl}
+	row := []any{[]byte(key), string(old)}
+	return s.update, s.access.updateArgs(set, row)
 }
 
 var errUnconfirmed = backend.Unavailable(fmt.Errorf("%w: the connection broke during a write, which may have taken effect", casbackend.ErrTransient))
@@ -92,7 +105,8 @@ func (s *store) tokens(ctx context.Context, keys []string) ([]uint64, error) {
 	}
 	held := make(map[string]uint64, len(entries))
 	for _, e := range entries {
-		if max(0, e.Now.Sub(e.Written)) < e.TTL {
+		age := max(0, e.Now.Sub(e.Written))
+		if age < e.TTL {
 			held[e.Key] = e.Token
 		}
 	}
@@ -122,14 +136,19 @@ func (s *store) Delete(ctx context.Context, entries []casbackend.Entry, floor ui
 	args := make([]any, 2*n)
 	for i := range n {
 		e := entries[i%len(entries)]
-		args[i], args[n+i] = []byte(e.Key), string(e.Version)
+		args[i] = []byte(e.Key)
+		args[n+i] = string(e.Version)
 	}
 	if err := s.exec(ctx, collecting, s.sql.raiseFloor, int64(floor), int64(floor)); err != nil {
 		return err
 	}
 	// The row count does not show whether the statement was allowed to write.
-	if stored, err := s.Get(ctx, floorKey); err != nil || stored.Token < floor {
+	stored, err := s.Get(ctx, floorKey)
+	if err != nil {
 		return err
+	}
+	if stored.Token < floor {
+		return nil // it was not, so the rows must stay
 	}
 	s.grants.barred(int64(floor))
 	return s.exec(ctx, collecting, s.sql.delete(n), args...)
@@ -172,7 +191,8 @@ func (s session) entries(statement string, args ...any) (entries []casbackend.En
 		if err := rows.Scan(&e.Key, &e.Version, &e.ID, &e.Holder, &e.Token, &e.TTL, &written, &now, &state); err != nil {
 			return err
 		}
-		e.Written, e.Now = time.UnixMicro(written), time.UnixMicro(now)
+		e.Written = time.UnixMicro(written)
+		e.Now = time.UnixMicro(now)
 		entries = append(entries, e)
 		return state.err()
 	}, statement, args...)

@@ -6,14 +6,20 @@ import (
 	"slices"
 	"strings"
 	"time"
+
+	"github.com/locker/locker/internal/pace"
 )
 
 // Time cannot tell a dead connection from a busy server. Replacing the first saves the locks, and
 // replacing the second adds load until the server is full. So when a statement is overdue, the
 // watchdog asks the server on a new connection whether it is still running that statement.
 const (
-	overdue       = time.Second
-	probeTimeout  = 2 * time.Second // for the reply, once connected
+	// overdue is how long a statement runs before the watchdog asks about it.
+	overdue = pace.Silence
+	// probeTimeout limits the wait for the probe's reply, once it has a connection.
+	probeTimeout = 2 * time.Second
+	// maxProbePause limits the time between probes, so that a renewal at the default TTL can still be
+	// repeated if its connection dies during a long stall.
 	maxProbePause = 4 * time.Second
 	// blindTimeout is how long a statement may take if the server can never be asked about it. It
 	// leaves time to repeat a renewal at the default TTL.
@@ -26,6 +32,9 @@ var (
 	errDead  = errors.New("the connection stopped responding")
 	errBlind = errors.New("the server does not list its statements")
 )
+
+// probeBackoff is the time from the start of one probe to the start of the next.
+var probeBackoff = pace.Backoff{Min: overdue, Max: maxProbePause}
 
 // track registers f with the watchdog until untrack is called.
 func (p *pool) track(f *flight) (untrack func()) {
@@ -54,20 +63,20 @@ func (p *pool) watch(ctx context.Context) {
 		case <-ctx.Done():
 			return
 		}
-		for pause := overdue; ctx.Err() == nil; pause = min(2*pause, maxProbePause) {
+		for probes := 0; ctx.Err() == nil; probes++ {
 			late := p.late()
 			if len(late) == 0 {
 				break
 			}
-			next, cancel := context.WithTimeout(ctx, pause)
+			next := time.Now().Add(probeBackoff.Delay(probes))
 			running, err := p.probe(ctx)
 			p.judge(late, running, err)
-			<-next.Done()
-			cancel()
+			pace.Sleep(ctx, time.Until(next))
 		}
 	}
 }
 
+// late returns the statements that are overdue.
 func (p *pool) late() (late []*flight) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -94,11 +103,12 @@ func (p *pool) probe(ctx context.Context) (running []string, err error) {
 	defer cancel()
 	self := p.tag + "probe */ "
 	rows, err := session{ctx, conn, self}.texts(p.activity)
-	if err != nil && (ctx.Err() != nil || classify(err).Outage()) {
+	unreachable := ctx.Err() != nil || classify(err).Outage()
+	if err != nil && unreachable {
 		return nil, err
 	}
 	running = slices.Concat(rows...)
-	if err != nil || !startsAny(running, self) {
+	if err != nil || !startsAny(running, self) { // a list that lacks the probe itself is incomplete
 		return nil, errBlind
 	}
 	if p.followsDefault.Load() {
@@ -107,19 +117,26 @@ func (p *pool) probe(ctx context.Context) (running []string, err error) {
 	return running, nil
 }
 
-// judge gives up the connections of the late statements that the server is not running.
+// judge gives up the connections of the late statements that the server is not running. Running and
+// err are the results of probe.
 func (p *pool) judge(late []*flight, running []string, err error) {
 	// If the server does not reply, new connections would not help. But the application's pool may
 	// just have no connection to ask with.
-	blind, busy := errors.Is(err, errBlind), !p.owned
+	mayBeBusy := !p.owned
+	blind := errors.Is(err, errBlind)
+	listed := err == nil
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	for _, f := range late {
-		switch seen, waiting := p.sent[f]; {
-		case !waiting:
+		seen, waiting := p.sent[f]
+		unseenFor := time.Since(seen)
+		switch {
+		case !waiting: // its reply has arrived meanwhile
 		case startsAny(running, f.tag):
 			p.sent[f] = time.Now()
-		case err == nil, blind && time.Since(seen) > blindTimeout, busy && time.Since(seen) > busyTimeout:
+		case listed: // and the server does not have it
+			f.abort(errDead)
+		case blind && unseenFor > blindTimeout, mayBeBusy && unseenFor > busyTimeout:
 			f.abort(errDead)
 		}
 	}

@@ -31,7 +31,8 @@ type tlsParams struct {
 
 func (p *tlsParams) addTo(params urlparam.Set) {
 	p.files.AddTo(params)
-	params["ssl-mode"], params["sslMode"] = p.setMode, p.setMode
+	params["ssl-mode"] = p.setMode
+	params["sslMode"] = p.setMode
 	// JDBC drivers disagree about how much "true" verifies.
 	errAmbiguous := errors.New("is ambiguous: replace it with ssl-mode=REQUIRED, or with " +
 		"ssl-mode=VERIFY_IDENTITY to verify the server")
@@ -41,7 +42,8 @@ func (p *tlsParams) addTo(params urlparam.Set) {
 		}
 		return nil
 	}
-	params["requireSSL"], params["verifyServerCertificate"] = onlyFalse, onlyFalse
+	params["requireSSL"] = onlyFalse
+	params["verifyServerCertificate"] = onlyFalse
 	params["useSSL"] = func(value string) error {
 		if err := onlyFalse(value); err != nil {
 			return err

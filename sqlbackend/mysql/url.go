@@ -84,12 +84,16 @@ func parseURL(u *url.URL, params urlparam.Set) (*driver.Config, error) {
 		return nil, err
 	}
 	addrs := urlparam.Addrs(u, "3306")
-	config.Net, config.Addr = "tcp", addrs[0]
+	config.Net = "tcp"
+	config.Addr = addrs[0]
 	urlPassword, _ := u.User.Password()
-	config.User, config.Passwd = cmp.Or(u.User.Username(), user), cmp.Or(urlPassword, password)
+	config.User = cmp.Or(u.User.Username(), user)
+	config.Passwd = cmp.Or(urlPassword, password)
 	config.DBName = strings.Trim(u.Path, "/")
+	twoUsers := user != "" && u.User.Username() != ""
+	twoPasswords := password != "" && urlPassword != ""
 	switch {
-	case user != "" && u.User.Username() != "", password != "" && urlPassword != "":
+	case twoUsers, twoPasswords:
 		return nil, errors.New("the URL has credentials both before the host and as parameters")
 	case len(addrs) > 1:
 		return nil, errors.New("the URL has several hosts: name only the primary")
@@ -98,7 +102,8 @@ func parseURL(u *url.URL, params urlparam.Set) (*driver.Config, error) {
 	case strings.Contains(config.DBName, "="):
 		return nil, errors.New("the database name contains a parameter: start the parameters with ?")
 	case socket != "":
-		config.Net, config.Addr = "unix", socket
+		config.Net = "unix"
+		config.Addr = socket
 	case u.Host == "":
 		return nil, errors.New("the URL has no host and no socket parameter")
 	}

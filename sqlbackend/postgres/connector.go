@@ -32,11 +32,15 @@ type connector struct {
 	lifetime context.Context
 	cancel   context.CancelFunc
 
-	limitLockWait  bool // the URL does not set lock_timeout
-	probed, direct atomic.Bool
-	unprepared     atomic.Bool  // see preparingConn
-	numbered       atomic.Int64 // how many of those there have been
+	limitLockWait bool         // the URL does not set lock_timeout
+	probed        atomic.Bool  // a connection has shown what is at the other end
+	direct        atomic.Bool  // that is the server itself, and not a pooler
+	unprepared    atomic.Bool  // see preparingConn
+	numbered      atomic.Int64 // how many preparingConns there have been
 }
+
+// hostTimeout is the connect timeout if there are several hosts. It leaves time to renew on the next.
+const hostTimeout = 2 * time.Second
 
 // connecting is a context key that tells a new connection from a cancel request.
 type connecting struct{}
@@ -45,16 +49,20 @@ func newConnector(config pgx.ConnConfig) *connector {
 	c := &connector{netDial: config.DialFunc}
 	c.lifetime, c.cancel = context.WithCancel(context.Background())
 	config.DialFunc = c.dial
-	c.limitLockWait = config.RuntimeParams["lock_timeout"] == "" && !strings.Contains(config.RuntimeParams["options"], "lock_timeout")
+	inParams := config.RuntimeParams["lock_timeout"] != ""
+	inOptions := strings.Contains(config.RuntimeParams["options"], "lock_timeout")
+	c.limitLockWait = !inParams && !inOptions
 	c.unprepared.Store(config.DefaultQueryExecMode != pgx.QueryExecModeCacheStatement) // the URL's choice
 	if config.DefaultQueryExecMode != pgx.QueryExecModeSimpleProtocol {
 		config.DefaultQueryExecMode = pgx.QueryExecModeExec
 	}
 	// Neither mode uses pgx's caches, which take 60 kB a connection.
-	config.StatementCacheCapacity, config.DescriptionCacheCapacity = 0, 0
-	hosts, timeout := splitHosts(config), opener.ConnectTimeout
+	config.StatementCacheCapacity = 0
+	config.DescriptionCacheCapacity = 0
+	hosts := splitHosts(config)
+	timeout := opener.ConnectTimeout
 	if len(hosts) > 1 {
-		timeout = 2 * time.Second // leaves time to renew on the next host
+		timeout = hostTimeout
 	}
 	never := func(context.Context, stdlib.ShouldPingParams) bool { return false }
 	for _, host := range hosts {
@@ -66,14 +74,20 @@ func newConnector(config pgx.ConnConfig) *connector {
 
 // splitHosts returns a configuration for each host. A host may have fallbacks with other TLS settings.
 func splitHosts(config pgx.ConnConfig) []pgx.ConnConfig {
-	all := slices.Insert(slices.Clone(config.Fallbacks), 0, &pgconn.FallbackConfig{Host: config.Host, Port: config.Port, TLSConfig: config.TLSConfig})
+	first := &pgconn.FallbackConfig{Host: config.Host, Port: config.Port, TLSConfig: config.TLSConfig}
+	all := slices.Insert(slices.Clone(config.Fallbacks), 0, first)
 	var hosts []pgx.ConnConfig
 	for i, f := range all {
-		if i > 0 && f.Host == config.Host && f.Port == config.Port {
-			hosts[len(hosts)-1].Fallbacks = append(hosts[len(hosts)-1].Fallbacks, f)
+		sameHost := f.Host == config.Host && f.Port == config.Port // as the previous one
+		if i > 0 && sameHost {
+			last := &hosts[len(hosts)-1]
+			last.Fallbacks = append(last.Fallbacks, f)
 			continue
 		}
-		config.Host, config.Port, config.TLSConfig, config.Fallbacks = f.Host, f.Port, f.TLSConfig, nil
+		config.Host = f.Host
+		config.Port = f.Port
+		config.TLSConfig = f.TLSConfig
+		config.Fallbacks = nil
 		hosts = append(hosts, config)
 	}
 	return hosts
@@ -86,7 +100,8 @@ func (c *connector) Driver() driver.Driver { return c.hosts[0].Driver() }
 func (c *connector) Connect(ctx context.Context) (driver.Conn, error) {
 	var errs []error
 	n := int64(len(c.hosts))
-	for i, first := int64(0), c.first.Load(); i < n && (i == 0 || ctx.Err() == nil); i++ {
+	first := c.first.Load()
+	for i := range n {
 		host := (first + i) % n
 		conn, err := c.hosts[host].Connect(context.WithValue(ctx, connecting{}, true))
 		if err == nil {
@@ -98,6 +113,9 @@ func (c *connector) Connect(ctx context.Context) (driver.Conn, error) {
 			err = backend.Unavailable(err) // it is not the primary yet
 		}
 		errs = append(errs, err)
+		if ctx.Err() != nil {
+			break
+		}
 	}
 	return nil, errors.Join(errs...)
 }
@@ -121,7 +139,8 @@ func (c *connector) setUp(ctx context.Context, conn *pgx.Conn) error {
 	ctx, cancel := context.WithTimeout(ctx, conn.Config().ConnectTimeout)
 	defer cancel()
 	err := c.probe(ctx, conn)
-	if err == nil && c.limitLockWait && c.direct.Load() {
+	limitSession := c.limitLockWait && c.direct.Load() // behind a pooler, pooledConn limits each statement
+	if err == nil && limitSession {
 		_, err = conn.Exec(ctx, "SET lock_timeout = '"+opener.LockWait.String()+"'")
 	}
 	if err != nil {
@@ -145,7 +164,8 @@ func (c *connector) probe(ctx context.Context, conn *pgx.Conn) error {
 }
 
 func (c *connector) dial(ctx context.Context, network, addr string) (net.Conn, error) {
-	if ctx.Value(connecting{}) == nil && !c.direct.Load() {
+	isCancelRequest := ctx.Value(connecting{}) == nil
+	if isCancelRequest && !c.direct.Load() {
 		return nil, errors.New("cancel requests are not sent to a pooler")
 	}
 	ctx, cancel := context.WithCancel(ctx)

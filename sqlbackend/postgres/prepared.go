@@ -39,7 +39,8 @@ var errPooler = errors.New("the connection leads to a pooler")
 func (c *preparingConn) Number() int64 { return c.number }
 
 func (c *preparingConn) ExecContext(ctx context.Context, query string, args []driver.NamedValue) (driver.Result, error) {
-	if !c.shouldPrepare(query) {
+	prepare := c.countUse(query)
+	if !prepare {
 		return c.Conn.ExecContext(ctx, query, args)
 	}
 	r, err := c.sendPrepared(ctx, query, args)
@@ -50,7 +51,8 @@ func (c *preparingConn) ExecContext(ctx context.Context, query string, args []dr
 }
 
 func (c *preparingConn) QueryContext(ctx context.Context, query string, args []driver.NamedValue) (driver.Rows, error) {
-	if !c.shouldPrepare(query) {
+	prepare := c.countUse(query)
+	if !prepare {
 		return c.Conn.QueryContext(ctx, query, args)
 	}
 	r, err := c.sendPrepared(ctx, query, args)
@@ -60,8 +62,8 @@ func (c *preparingConn) QueryContext(ctx context.Context, query string, args []d
 	return r, err
 }
 
-// shouldPrepare counts a use of the statement.
-func (c *preparingConn) shouldPrepare(query string) bool {
+// countUse counts a use of the statement, and reports whether it should be sent as a prepared one.
+func (c *preparingConn) countUse(query string) (prepare bool) {
 	if c.unprepared.Load() || !strings.Contains(query, backend.WorthPreparing) {
 		return false
 	}

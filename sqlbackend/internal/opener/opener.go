@@ -19,6 +19,9 @@ const (
 	// LockWait is how long the server lets a statement wait for a row or a table. It also ends the
 	// statements of a client that has exited. Two waits fit in the 10 s that casbackend allows.
 	LockWait = 4 * time.Second
+
+	maxIdleTime = time.Minute      // closes a connection before a firewall drops it silently
+	maxLifetime = 10 * time.Minute // follows a change of DNS
 )
 
 // Settings are the values of the shared URL parameters.
@@ -44,8 +47,8 @@ func (s *Settings) Open(ctx context.Context, connector driver.Connector, dialect
 	db := sql.OpenDB(connector)
 	db.SetMaxOpenConns(s.maxConns)
 	db.SetMaxIdleConns(s.maxConns)
-	db.SetConnMaxIdleTime(time.Minute)      // before a firewall drops the connection silently
-	db.SetConnMaxLifetime(10 * time.Minute) // follows a change of DNS
+	db.SetConnMaxIdleTime(maxIdleTime)
+	db.SetConnMaxLifetime(maxLifetime)
 	s.opts.WithoutDDL = !s.ddl
 	b, err := sqlbackend.New(ctx, db, dialect, s.opts)
 	if err != nil {

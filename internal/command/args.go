@@ -49,7 +49,7 @@ func splitCommandLine(root *cli.Command, args []string) commandLine {
 			c.options = append(c.options, o)
 		case c.command == nil && root.Command(word) != nil:
 			c.command, c.leading, c.options = root.Command(word), c.options, nil
-		case c.command == nil, c.command.Name == "run":
+		case c.command == nil, c.isRun():
 			c.operands = args[i:]
 			return c
 		default:
@@ -58,6 +58,8 @@ func splitCommandLine(root *cli.Command, args []string) commandLine {
 	}
 	return c
 }
+
+func (c commandLine) isRun() bool { return c.command != nil && c.command.Name == "run" }
 
 // forParser returns the arguments in a form that the flag parser cannot misread. A request for the
 // version or for help ignores what follows it.

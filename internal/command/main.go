@@ -66,7 +66,7 @@ func dispatch(ctx context.Context, args []string) error {
 		line = splitCommandLine(root, args)
 		args = line.forParser()
 	}
-	return root.Run(ctx, append([]string{root.Name}, args...))
+	return line.explainDashes(root.Run(ctx, append([]string{root.Name}, args...)))
 }
 
 // rootCommand defines the commands. They read line when they run.

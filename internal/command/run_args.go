@@ -72,16 +72,9 @@ func (c commandLine) checkValues() error {
 	return nil
 }
 
-// lookPath finds the job's program. If no "--" precedes it, it may be a misplaced key or URL.
+// lookPath finds the job's program.
 func (c commandLine) lookPath(name string) (string, error) {
-	var hint string
-	switch {
-	case c.dashes || len(c.operands) < 2:
-	case lockurl.LooksLikeURL(name):
-		hint = "; did you mean --url " + name + "?"
-	case !c.command.IsSet("key"):
-		hint = "; did you mean --key " + name + "?"
-	}
+	hint := c.programHint(name)
 	path, err := exec.LookPath(name)
 	if err != nil {
 		return "", cannotRun(name, err, hint)
@@ -90,6 +83,33 @@ func (c commandLine) lookPath(name string) (string, error) {
 		advise("running %q, not the command after -- (put -- before it to confirm)%s", name, hint)
 	}
 	return path, nil
+}
+
+// programHint returns the end of a message about the job's program. If no "--" precedes the program,
+// it may be a mistyped flag, or a URL or key that lacks its flag.
+func (c commandLine) programHint(name string) string {
+	switch hint := c.firstDashHint(); {
+	case hint != "":
+		return "; " + hint
+	case c.dashes || len(c.operands) < 2:
+		return ""
+	case lockurl.LooksLikeURL(name):
+		return "; did you mean --url " + name + "?"
+	case !c.command.IsSet("key") && c.jobFollowsFirstOperand():
+		return "; did you mean --key " + name + "?"
+	}
+	return ""
+}
+
+// jobFollowsFirstOperand reports whether the other operands could be run's flags or its job, as they
+// are after flock's file name.
+func (c commandLine) jobFollowsFirstOperand() bool {
+	next := c.operands[1]
+	if slices.Contains(c.operands, "--") || c.lookup(flagName(next)) != nil {
+		return true
+	}
+	_, err := exec.LookPath(next)
+	return err == nil
 }
 
 // cannotRun reports why a program did not start, and returns the exit code that a shell would.

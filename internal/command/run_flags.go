@@ -209,7 +209,7 @@ func (o *runOptions) parse(line *commandLine) (err error) {
 		return err
 	}
 	if o.shared && o.record {
-		return usagef("--shared cannot be combined with --record, --recover or --once-per: a job has one holder")
+		return usagef("--shared cannot be combined with --%s: a job has one holder", recordingFlag(cmd))
 	}
 	if cmd.IsSet("command") {
 		o.argv = []string{"sh", "-c", cmd.String("command")}
@@ -234,19 +234,21 @@ func (o *runOptions) checkRanges(cmd *cli.Command) error {
 	case o.ttl < locker.MinTTL || o.ttl > locker.MaxTTL:
 		return usagef("--ttl %v: must be between %v and %dd", o.ttl, locker.MinTTL, locker.MaxTTL/day)
 	case cmd.IsSet("wait") && o.noWait, cmd.IsSet("timeout") && (cmd.IsSet("wait") || o.noWait):
-		return usagef("use only one of --wait, --no-wait and -w")
+		return usagef("use only one of --wait, --no-wait (-n) and --timeout (-w)")
 	case cmd.IsSet("wait") && o.wait <= 0:
 		return usagef("--wait %v: must be positive; use --no-wait to try once", o.wait)
 	case cmd.Duration("timeout") < 0:
-		return usagef("-w %v: must not be negative", cmd.Duration("timeout"))
+		return usagef("--timeout (-w) %v: must not be negative", cmd.Duration("timeout"))
 	case o.minHold < 0:
 		return usagef("--min-hold %v: must not be negative", o.minHold)
 	case cmd.IsSet("max-hold") && o.maxHold <= 0:
 		return usagef("--max-hold %v: must be positive", o.maxHold)
 	case o.maxHold > 0 && o.minHold > o.maxHold:
-		return usagef("--min-hold must not exceed --max-hold")
-	case cmd.IsSet("grace") && (o.grace <= 0 || o.grace > o.ttl*2/3):
-		return usagef("--grace %v: must be positive and at most two thirds of the TTL (%v)", o.grace, o.ttl)
+		return usagef("--min-hold %v: must not exceed --max-hold %v", o.minHold, o.maxHold)
+	case cmd.IsSet("grace") && o.grace <= 0:
+		return usagef("--grace %v: must be positive", o.grace)
+	case o.grace > maxGrace(o.ttl):
+		return o.graceTooLong()
 	case o.permits < 1 || o.permits > locker.MaxPermits:
 		return usagef("--permits %d: must be between 1 and %d", o.permits, locker.MaxPermits)
 	case o.shared && o.permits > 1:
@@ -254,9 +256,24 @@ func (o *runOptions) checkRanges(cmd *cli.Command) error {
 	case o.shared && o.minHold > 0:
 		return usagef("--shared cannot be combined with --min-hold: a reader does not stop another run")
 	case o.heldCode < 0 || o.heldCode > 255:
-		return usagef("-E %d: must be between 0 and 255", o.heldCode)
+		return usagef("--conflict-exit-code (-E) %d: must be between 0 and 255", o.heldCode)
 	}
 	return nil
+}
+
+// maxGrace returns the longest grace period for a TTL. A longer one would begin before the lock's first
+// renewal is due.
+func maxGrace(ttl time.Duration) time.Duration { return ttl * 2 / 3 }
+
+// graceTooLong names the limit for --grace, and the TTL that would allow the given value.
+func (o *runOptions) graceTooLong() error {
+	limit := maxGrace(o.ttl).Truncate(time.Millisecond)
+	text := fmt.Sprintf("--grace %v: must be at most %v, which is two thirds of --ttl %v", o.grace, limit, o.ttl)
+	// With this TTL, a failed renewal can be retried for a third of the TTL, as by default.
+	if o.grace <= locker.MaxTTL/3 {
+		text += fmt.Sprintf("; lower it, or set --ttl %v", 3*o.grace)
+	}
+	return usagef("%s", text)
 }
 
 func (o *runOptions) parseKeys(cmd *cli.Command) error {

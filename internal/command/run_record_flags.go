@@ -23,6 +23,14 @@ type recordOptions struct {
 // recordingFlags are the flags that imply --record.
 var recordingFlags = []string{"recover", "keep-checkpoint", "once-per", "period"}
 
+// recordingFlag returns the name of a flag that made this run keep a record.
+func recordingFlag(cmd *cli.Command) string {
+	if i := slices.IndexFunc(recordingFlags, cmd.IsSet); i >= 0 {
+		return recordingFlags[i]
+	}
+	return "record"
+}
+
 func (o *recordOptions) recordFlags() []cli.Flag {
 	return []cli.Flag{
 		&cli.BoolFlag{
@@ -73,7 +81,7 @@ func (o *runOptions) parseRecord(line *commandLine) error {
 	case implied && cmd.IsSet("record") && !o.record:
 		return usagef("--recover, --keep-checkpoint, --once-per and --period need the record; omit --record=false")
 	case (implied || o.record) && o.permits > 1:
-		return usagef("--permits cannot be combined with --record, --recover or --once-per: a job has one holder")
+		return usagef("--permits cannot be combined with --%s: a job has one holder", recordingFlag(cmd))
 	case o.doneCode < 0 || o.doneCode > 255:
 		return usagef("--done-exit-code %d: must be between 0 and 255", o.doneCode)
 	}

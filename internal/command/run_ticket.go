@@ -22,17 +22,21 @@ func (o *runOptions) parseTicket(cmd *cli.Command) error {
 			return nil
 		}
 	}
+	source := ticketVariable // for messages, because the user may not know that it is set
+	if cmd.IsSet("ticket") {
+		source = "--ticket"
+	}
 	if text == "" {
-		return usagef("--ticket or %s is empty; did locker acquire fail?", ticketVariable)
+		return usagef("%s is empty; did locker acquire fail?", source)
 	}
 	t, err := ticket.Parse(text)
 	switch {
 	case err != nil:
 		return usageError{err}
 	case cmd.IsSet("key") && o.key != t.Key:
-		return usagef("the ticket is for the key %q, not for --key", t.Key)
+		return usagef("the ticket is for the key %q, not for --key %q", t.Key, o.key)
 	case len(o.extraKeys) > 0, o.permits > 1, o.shared, o.minHold > 0:
-		return usagef("a ticket cannot be combined with --extra-key, --permits, --shared or --min-hold")
+		return usagef("%s cannot be combined with --extra-key, --permits, --shared or --min-hold", source)
 	}
 	o.key, o.ticket = t.Key, &t
 	return nil

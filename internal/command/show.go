@@ -55,8 +55,11 @@ func showCommand() *cli.Command {
 				return usagef("the key is empty; omit it to list all locks")
 			}
 			permits := cmd.Int("permits")
-			if cmd.IsSet("permits") && (cmd.NArg() == 0 || permits < 1 || permits > locker.MaxPermits) {
-				return usagef("--permits requires a key, and a number between 1 and %d", locker.MaxPermits)
+			if cmd.IsSet("permits") && cmd.NArg() == 0 {
+				return usagef("--permits requires a key")
+			}
+			if permits < 1 || permits > locker.MaxPermits {
+				return usagef("--permits %d: must be between 1 and %d", permits, locker.MaxPermits)
 			}
 			noteKey(cmd.Args().First())
 			l, err := openToInspect(ctx, cmd)

@@ -61,8 +61,10 @@ func checkAcquire(cmd *cli.Command) error {
 		return usagef("unexpected argument %q; name the lock with --key", cmd.Args().First())
 	case key == "":
 		return usagef("--key is missing or empty")
+	case !cmd.IsSet("hold"):
+		return usagef("--hold is missing; say how long the lock may wait for later steps, as in --hold 1h")
 	case hold < time.Second || hold > locker.MaxTTL:
-		return usagef("--hold must be between 1s and %dd", locker.MaxTTL/day)
+		return usagef("--hold %v: must be between 1s and %dd", hold, locker.MaxTTL/day)
 	case cmd.IsSet("wait") && cmd.Bool("no-wait"):
 		return usagef("use only one of --wait and --no-wait")
 	case cmd.IsSet("wait") && cmd.Duration("wait") <= 0:

@@ -16,7 +16,6 @@ type bench struct {
 	server    string        // with its version
 	monitor   monitor
 	quick     bool
-	round     int // of rounds, from 0 on
 	rounds    int
 	run       int64 // makes keys of different runs on one server differ
 	keys      int
@@ -61,22 +60,6 @@ func (b *bench) open(ctx context.Context, p peer, n int, ttl time.Duration) ([]c
 		clients = append(clients, c)
 	}
 	return clients, closeAll, nil
-}
-
-// load is what the server is asked for within span, and the processor time that it needs, measured one after the other:
-// a server that is watched works more.
-func (b *bench) load(ctx context.Context, span time.Duration) (commands int64, work time.Duration, err error) {
-	before, err := b.monitor.processor(ctx)
-	if err != nil {
-		return 0, 0, err
-	}
-	settle(ctx, span)
-	after, err := b.monitor.processor(ctx)
-	if err != nil {
-		return 0, 0, err
-	}
-	commands, err = b.monitor.commands(ctx, span)
-	return commands, after - before, err
 }
 
 // processorTime is what this process has used.

@@ -69,9 +69,6 @@ func TestScenarios(t *testing.T) {
 					if r.Figure == "median time" || r.Figure == "throughput" {
 						charted++
 					}
-					if strings.HasPrefix(r.Figure, "canceled before") && *r.Rounds[0] <= 0 {
-						t.Errorf("the next holder had the lock %v ms before the holder was told", -*r.Rounds[0])
-					}
 				}
 			}
 			picture, err := os.ReadFile(filepath.Join(plots, sys.name+".svg"))

@@ -43,7 +43,7 @@ func openEtcd(rawURL string) (*clientv3.Client, error) {
 	if err != nil {
 		return nil, err
 	}
-	return clientv3.New(clientv3.Config{Endpoints: []string{host}, Logger: zap.NewNop()}) // the library would print what cut links do to it
+	return clientv3.New(clientv3.Config{Endpoints: []string{host}, Logger: zap.NewNop()})
 }
 
 // mutexes are etcd's own locks. Locks of one Session share its fate and its lease, and two for the same key do not exclude each other:
@@ -71,10 +71,10 @@ func (m *mutexes) lock(ctx context.Context, key string) (held, error) {
 		m.free(key, i)
 		return held{}, err
 	}
-	return held{func() error {
+	return held{unlock: func() error {
 		defer m.free(key, i)
 		return mutex.Unlock(context.WithoutCancel(ctx))
-	}, session.Done()}, nil
+	}}, nil
 }
 
 // session is the first that has nothing to do with the key.
@@ -152,11 +152,6 @@ func (m *etcdMonitor) commands(ctx context.Context, span time.Duration) (int64, 
 	settle(ctx, span)
 	after, err := m.sum(ctx, "grpc_server_msg_received_total{")
 	return int64(after - before), err
-}
-
-func (m *etcdMonitor) processor(ctx context.Context) (time.Duration, error) {
-	seconds, err := m.sum(ctx, "process_cpu_seconds_total ")
-	return time.Duration(seconds * float64(time.Second)), err
 }
 
 // sum adds the figures whose names begin so.

@@ -30,9 +30,7 @@ var fileSystem = system{
 		{name: ours, open: openLocker},
 		{name: "flock(2)", open: openFlock, mute: true},
 	},
-	scenarios: []scenario{
-		uncontended, handoff, goroutines, alone(crowds), memory, alone(holding(10_000)), uniqueKeys, command,
-	},
+	scenarios: []scenario{uncontended, goroutines, memory, uniqueKeys, command},
 }
 
 var command = scenario{
@@ -72,9 +70,8 @@ func (nobody) commands(ctx context.Context, span time.Duration) (int64, error) {
 	settle(ctx, span)
 	return 0, ctx.Err()
 }
-func (nobody) version(context.Context) (string, error)          { return "on Linux", nil }
-func (nobody) processor(context.Context) (time.Duration, error) { return 0, nil }
-func (nobody) close() error                                     { return nil }
+func (nobody) version(context.Context) (string, error) { return "on Linux", nil }
+func (nobody) close() error                            { return nil }
 
 // flocks is what programs write by hand: a file for each lock, whose flock(2) the kernel gives to whoever comes first. There is
 // neither a TTL nor a token.

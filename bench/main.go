@@ -207,7 +207,7 @@ func (b *bench) measure(ctx context.Context, sc scenario, peers []peer) []result
 	if sc.steady {
 		rounds, limit = 1, 3*longest
 	}
-	for b.round = range rounds {
+	for range rounds {
 		for i, p := range peers {
 			if failed[i] != "" {
 				continue

@@ -50,8 +50,6 @@ type monitor interface {
 	// commands counts what clients ask of the server within span.
 	commands(ctx context.Context, span time.Duration) (int64, error)
 	version(ctx context.Context) (string, error)
-	// processor is the time that the server has worked, all its processes together.
-	processor(ctx context.Context) (time.Duration, error)
 	close() error
 }
 
@@ -61,7 +59,7 @@ type peer struct {
 	module string // of the library, if it is one
 	// open makes a client with connections of its own, as one process would. Its locks have this TTL.
 	open func(ctx context.Context, rawURL string, ttl time.Duration) (client, error)
-	// mute peers never renew a lock, nor tell that it was lost.
+	// mute peers never renew a lock.
 	mute bool
 }
 
@@ -95,7 +93,6 @@ type client interface {
 // held is one lock.
 type held struct {
 	unlock func() error
-	lost   <-chan struct{} // closed when the library tells of a loss; nil for mute peers
 }
 
 const ours = "locker"
@@ -112,7 +109,7 @@ func (c lockerClient) lock(ctx context.Context, key string) (held, error) {
 	if err != nil {
 		return held{}, err
 	}
-	return held{func() error { return l.Release(ctx) }, l.Done()}, nil
+	return held{unlock: func() error { return l.Release(ctx) }}, nil
 }
 
 func (c lockerClient) close() error { return c.Close() }

@@ -1,15 +1,11 @@
 package main
 
 import (
-	"bytes"
 	"context"
 	"errors"
 	"fmt"
 	"hash/fnv"
 	"net/url"
-	"os"
-	"strconv"
-	"strings"
 	"time"
 
 	"github.com/jackc/pgx/v5"
@@ -51,31 +47,23 @@ var postgresSystem = system{
 }
 
 // advisory is what programs write by hand: a connection of a pool takes a lock and keeps it. There is neither a TTL nor a token.
-type advisory struct {
-	pool    *pgxpool.Pool
-	patient time.Duration
-}
+type advisory struct{ pool *pgxpool.Pool }
 
-func openAdvisory(ctx context.Context, rawURL string, ttl time.Duration) (client, error) {
+func openAdvisory(ctx context.Context, rawURL string, _ time.Duration) (client, error) {
 	config, err := pgxpool.ParseConfig(rawURL)
 	if err != nil {
 		return nil, err
 	}
 	config.MaxConns = 64 // room for every goroutine of a scenario
 	pool, err := pgxpool.NewWithConfig(ctx, config)
-	// A holder whose link is cut keeps its lock for ever.
-	return &advisory{pool, 5 * ttl}, err
+	return &advisory{pool}, err
 }
 
 func (c *advisory) lock(ctx context.Context, key string) (held, error) {
 	hash := fnv.New64a()
 	_, _ = hash.Write([]byte(key))
 	id := int64(hash.Sum64())
-	ctx, cancel := context.WithTimeout(ctx, c.patient)
-	defer cancel()
-	soon, enough := context.WithTimeout(ctx, 10*time.Second) // 64 held locks use up the pool
-	conn, err := c.pool.Acquire(soon)
-	enough()
+	conn, err := c.pool.Acquire(ctx)
 	if err != nil {
 		return held{}, fmt.Errorf("a connection of the pool: %w", err)
 	}
@@ -95,17 +83,8 @@ func (c *advisory) lock(ctx context.Context, key string) (held, error) {
 }
 
 func (c *advisory) close() error {
-	closed := make(chan struct{})
-	go func() { // waits for connections that are cut
-		defer close(closed)
-		c.pool.Close()
-	}()
-	select {
-	case <-closed:
-		return nil
-	case <-time.After(time.Second):
-		return errors.New("the pool does not close")
-	}
+	c.pool.Close()
+	return nil
 }
 
 type postgresMonitor struct {
@@ -176,33 +155,4 @@ func (m *postgresMonitor) commands(ctx context.Context, span time.Duration) (int
 		return 0, fmt.Errorf("count statements: %w", err)
 	}
 	return max(0, after-before), m.track(ctx, "none")
-}
-
-// processor adds up what Linux says of the processes there are now: none that matters ends during a measurement.
-func (m *postgresMonitor) processor(ctx context.Context) (time.Duration, error) {
-	const tick = 10 * time.Millisecond // of /proc, on all usual machines
-	rows, err := m.conn.Query(ctx, "SELECT pid FROM pg_stat_activity")
-	if err != nil {
-		return 0, err
-	}
-	pids, err := pgx.CollectRows(rows, pgx.RowTo[int])
-	if err != nil {
-		return 0, err
-	}
-	var total time.Duration
-	for _, pid := range pids {
-		stat, err := os.ReadFile(fmt.Sprintf("/proc/%d/stat", pid))
-		if err != nil {
-			return 0, err
-		}
-		fields := strings.Fields(string(stat[bytes.LastIndexByte(stat, ')')+1:])) // from the third on
-		for _, field := range fields[11:13] {                                     // utime and stime
-			ticks, err := strconv.Atoi(field)
-			if err != nil {
-				return 0, err
-			}
-			total += time.Duration(ticks) * tick
-		}
-	}
-	return total, nil
 }

@@ -14,17 +14,15 @@ import (
 	"time"
 )
 
-// A proxy forwards TCP connections, adds a round-trip time, and can simulate a partition, a stall or
-// a slow link.
+// A proxy forwards TCP connections, adds a round-trip time, and can simulate a stall or a slow link.
 //
 // The whole delay is applied to the server's replies. Clients cannot tell that from half the delay
 // in each direction, and it incurs the timer's error only once.
 type proxy struct {
-	url         string // the server's URL with the proxy's addresses
-	rtt         time.Duration
-	partitioned atomic.Bool // connections stay open, but nothing passes
-	cancel      context.CancelFunc
-	wg          sync.WaitGroup
+	url    string // the server's URL with the proxy's addresses
+	rtt    time.Duration
+	cancel context.CancelFunc
+	wg     sync.WaitGroup
 
 	sent           atomic.Int64 // bytes from clients
 	bytesPerSecond atomic.Int64 // the limit for all clients together; 0 for none
@@ -126,7 +124,7 @@ func (p *proxy) forward(ctx context.Context, client net.Conn, target string) {
 	defer context.AfterFunc(ctx, func() { server.Close() })()
 	p.wg.Go(func() {
 		defer server.Close()
-		p.read(ctx, client, func(data []byte) {
+		read(client, func(data []byte) {
 			p.admit(ctx, len(data))
 			_, _ = server.Write(data)
 		})
@@ -140,7 +138,7 @@ func (p *proxy) forward(ctx context.Context, client net.Conn, target string) {
 	inFlight := make(chan chunk, 1024)
 	p.wg.Go(func() {
 		defer close(inFlight)
-		p.read(ctx, server, func(data []byte) { inFlight <- chunk{bytes.Clone(data), time.Now().Add(p.rtt)} })
+		read(server, func(data []byte) { inFlight <- chunk{bytes.Clone(data), time.Now().Add(p.rtt)} })
 	})
 	for c := range inFlight {
 		if err := timer.sleepUntil(c.due); err != nil {
@@ -151,15 +149,11 @@ func (p *proxy) forward(ctx context.Context, client net.Conn, target string) {
 	}
 }
 
-// read passes the data from conn to deliver until conn ends. A partition hides the end as well.
-func (p *proxy) read(ctx context.Context, conn net.Conn, deliver func([]byte)) {
+// read passes the data from conn to deliver until conn ends.
+func read(conn net.Conn, deliver func([]byte)) {
 	buf := make([]byte, 32<<10)
 	for {
 		n, err := conn.Read(buf)
-		if p.partitioned.Load() {
-			<-ctx.Done()
-			return
-		}
 		if n > 0 {
 			deliver(buf[:n])
 		}

@@ -24,7 +24,7 @@ import (
 	_ "github.com/locker/locker/redisbackend"
 )
 
-func init() { logging.Disable() } // go-redis would print what the cut links do to it
+func init() { logging.Disable() } // go-redis would print the errors that it also returns
 
 var redisSystem = system{
 	name: "redis",
@@ -135,11 +135,11 @@ func openRueidislock(_ context.Context, rawURL string, ttl time.Duration) (clien
 
 // lock: unlocking has no error.
 func (c rueidislockClient) lock(ctx context.Context, key string) (held, error) {
-	own, cancel, err := c.WithContext(ctx, key)
+	_, cancel, err := c.WithContext(ctx, key)
 	if err != nil {
 		return held{}, err
 	}
-	return held{func() error { cancel(); return nil }, own.Done()}, nil
+	return held{unlock: func() error { cancel(); return nil }}, nil
 }
 
 func (c rueidislockClient) close() error { c.Close(); return nil }
@@ -175,23 +175,6 @@ func (m *redisMonitor) connections(ctx context.Context) (n int, err error) {
 	_, rest, _ := strings.Cut(info, "connected_clients:")
 	_, err = fmt.Sscan(rest, &n)
 	return n, err
-}
-
-func (m *redisMonitor) processor(ctx context.Context) (time.Duration, error) {
-	info, err := m.info.Info(ctx, "cpu").Result()
-	if err != nil {
-		return 0, err
-	}
-	var total float64
-	for _, name := range []string{"used_cpu_sys:", "used_cpu_user:"} {
-		var seconds float64
-		_, rest, _ := strings.Cut(info, name)
-		if _, err := fmt.Sscan(rest, &seconds); err != nil {
-			return 0, err
-		}
-		total += seconds
-	}
-	return time.Duration(total * float64(time.Second)), nil
 }
 
 // commands: what scripts call is not counted, and the figures of INFO count it. So this listens to MONITOR, which marks

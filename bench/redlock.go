@@ -15,7 +15,7 @@ import (
 	"github.com/locker/locker/internal/servertest"
 )
 
-// redlockSystem is five independent servers, of which one can hang.
+// redlockSystem is five independent servers.
 var redlockSystem = system{
 	name: "redlock",
 	start: func(ctx context.Context) (string, func() error, error) {
@@ -23,7 +23,6 @@ var redlockSystem = system{
 		if err != nil {
 			return "", nil, err
 		}
-		redlockServers = group
 		for _, m := range group.Members {
 			if err := inUse(ctx, m.Addr); err != nil {
 				return "", nil, errors.Join(err, group.Stop())
@@ -40,16 +39,7 @@ var redlockSystem = system{
 		{name: "redsync", module: "github.com/go-redsync/redsync/v4", open: openRedsyncOnAll(false), mute: true},
 		{name: "redsync-failfast", module: "github.com/go-redsync/redsync/v4", open: openRedsyncOnAll(true), mute: true},
 	},
-	scenarios: []scenario{
-		uncontended,
-		{name: "hung-server", title: "uncontended, one server hangs", figures: latencyFigures, run: oneHangs},
-		killed, handoff, roundTrips, goroutines, processes,
-		waiting(1), alone(crowds), memory, alone(holding(10_000)), uniqueKeys,
-	},
 }
-
-// redlockServers are those that redlockSystem has started; nil for given ones.
-var redlockServers *servertest.RedisGroup
 
 // inUse makes a new server believe that it has been in use for long: our Redlock would keep it out of votes at first.
 func inUse(ctx context.Context, addr string) error {
@@ -62,29 +52,6 @@ func inUse(ctx context.Context, addr string) error {
 	_, run, _ := strings.Cut(info, "run_id:")
 	run, _, _ = strings.Cut(run, "\r")
 	return c.Set(ctx, "locker:memory", fmt.Sprint(run, " ", time.Now().Add(-time.Hour).UnixMicro()), 0).Err()
-}
-
-// oneHangs is uncontended while one of the servers accepts everything and answers nothing.
-func oneHangs(ctx context.Context, b *bench, p peer) (figures []float64, err error) {
-	if redlockServers == nil {
-		return nil, errors.New("given servers cannot be made to hang")
-	}
-	hung := redlockServers.Members[0]
-	clients, closeAll, err := b.open(ctx, p, 1, longTTL)
-	if err != nil {
-		return nil, err
-	}
-	if err := hung.Pause(ctx); err != nil {
-		closeAll()
-		return nil, err
-	}
-	defer func() {
-		err = errors.Join(err, hung.Resume(ctx))
-		closeAll()
-	}()
-	key := b.key()
-	median, err := medianTime(b.short(2*time.Second), func() error { return pair(ctx, clients[0], key) })
-	return []float64{milliseconds(median)}, err
 }
 
 // redlockHosts are the hosts of a URL, which the standard library takes for one.

@@ -2,7 +2,6 @@ package main
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"math"
 	"runtime"
@@ -13,10 +12,8 @@ import (
 	"golang.org/x/sync/errgroup"
 )
 
-const (
-	longTTL  = 15 * time.Second // of locks that nothing happens to
-	shortTTL = 3 * time.Second  // of those that expire
-)
+// longTTL is the TTL of the measured locks, and the library's default.
+const longTTL = 15 * time.Second
 
 // A scenario puts one load on one peer and returns figures, the same for every peer and round.
 type scenario struct {
@@ -50,21 +47,13 @@ var (
 	throughputFigures = []figure{throughput, unfairness, starved}
 )
 
-// Scenarios that leave many keys behind come last: they delay Redis's search for expired keys,
-// on which some peers depend after a fault.
-var scenarios = []scenario{
-	uncontended, killed, partitioned, handoff, roundTrips, goroutines, processes,
-	waiting(1), waiting(10), crowds, memory, holding(50_000), uniqueKeys,
-}
+// uniqueKeys comes last, because it leaves many keys on the server.
+var scenarios = []scenario{uncontended, roundTrips, goroutines, processes, waiting, memory, uniqueKeys}
 
 var (
 	uncontended = scenario{
 		name: "uncontended", title: "uncontended acquire and release",
 		figures: latencyFigures, delayed: true, run: runUncontended,
-	}
-	handoff = scenario{
-		name: "handoff", title: "handoff to another client",
-		figures: latencyFigures, delayed: true, run: runHandoff,
 	}
 	roundTrips = scenario{
 		name: "round-trips", title: "one lock at a time",
@@ -85,39 +74,18 @@ var (
 	}
 	memory = scenario{
 		name: "memory", title: "1000 locks held by one client",
-		figures: []figure{heapPerLock, goroutinesPerLock}, alone: true, steady: true,
-		run: func(ctx context.Context, b *bench, p peer) ([]float64, error) {
-			return hold(ctx, b, p, b.small(1000, 50), 0)
-		},
+		figures: []figure{heapPerLock, goroutinesPerLock}, alone: true, steady: true, run: runMemory,
 	}
-	killed = scenario{
-		name: "killed", title: "a holder is killed",
-		figures: []figure{{"until the next holder, share of the TTL", "", true}},
-		run:     crash,
-	}
-	partitioned = scenario{
-		name: "partitioned", title: "a holder is partitioned",
+	waiting = scenario{
+		name: "waiting-1", title: fmt.Sprintf("%d clients wait for one key", waiters),
 		figures: []figure{
-			{"time to cancellation, share of the TTL", "", true},
-			{"canceled before the next holder has the lock, at least", "ms", false},
+			{"server commands per client", "/s", true},
+			{"connections per client", "", true},
+			{"processor time per client", "ms/s", true},
 		},
-		run: lossNotice,
+		steady: true, run: runWaiting,
 	}
 )
-
-// alone is a scenario that shows what this library costs, and would take others too long.
-func alone(sc scenario) scenario {
-	sc.alone = true
-	return sc
-}
-
-var crowds = scenario{
-	name:    "crowd",
-	title:   "1000 goroutines of 100 clients wait for one key",
-	figures: []figure{{"server commands while all wait", "/s", true}, {"one turn of each after the other, per turn", "µs", true}},
-	steady:  true,
-	run:     crowd,
-}
 
 func pair(ctx context.Context, c client, key string) error {
 	lock, err := c.lock(ctx, key)
@@ -127,86 +95,16 @@ func pair(ctx context.Context, c client, key string) error {
 	return lock.unlock()
 }
 
-// waiting has 50 clients wait for the same keys, each for all of them.
-func waiting(keys int) scenario {
-	const waiters = 50
-	title := fmt.Sprintf("%d clients wait for %d keys", waiters, keys)
-	if keys == 1 {
-		title = fmt.Sprintf("%d clients wait for one key", waiters)
-	}
-	return scenario{
-		name:   fmt.Sprint("waiting-", keys),
-		title:  title,
-		steady: true,
-		figures: []figure{
-			{"server commands per client", "/s", true},
-			{"connections per client", "", true},
-			{"processor time per client", "ms/s", true},
-		},
-		run: func(ctx context.Context, b *bench, p peer) ([]float64, error) {
-			before, err := b.monitor.connections(ctx) // some peers connect when they are opened, others at the first call
-			if err != nil {
-				return nil, err
-			}
-			clients, closeAll, err := b.open(ctx, p, waiters+1, p.lasting())
-			if err != nil {
-				return nil, err
-			}
-			defer closeAll()
-			names := make([]string, keys)
-			locks := make([]held, keys)
-			for i := range names {
-				names[i] = b.key()
-				if locks[i], err = clients[0].lock(ctx, names[i]); err != nil {
-					return nil, err
-				}
-			}
-			wait, cancel := context.WithCancel(ctx)
-			var waits sync.WaitGroup
-			for _, c := range clients[1:] {
-				for _, name := range names {
-					waits.Go(func() {
-						if lock, err := c.lock(wait, name); err == nil {
-							_ = lock.unlock() // granted between the measurement and the end of the waits
-						}
-					})
-				}
-			}
-			defer waits.Wait()
-			defer cancel()
-			settle(ctx, b.short(longTTL)) // all have asked, and none asks again because it is new
-			span := b.short(longTTL / 3)
-			cpu := processorTime()
-			settle(ctx, span)
-			cpu = processorTime() - cpu
-			commands, err := b.monitor.commands(ctx, span)
-			if err != nil {
-				return nil, err
-			}
-			after, err := b.monitor.connections(ctx)
-			if err != nil {
-				return nil, err
-			}
-			cancel()
-			waits.Wait()
-			for _, lock := range locks {
-				if err := lock.unlock(); err != nil {
-					return nil, err
-				}
-			}
-			return []float64{
-				float64(commands) / span.Seconds() / waiters,
-				float64(after-before) / (waiters + 1),
-				cpu.Seconds() * 1000 / span.Seconds() / waiters,
-			}, nil
-		},
-	}
-}
+// waiters is the number of clients in the scenario [waiting].
+const waiters = 50
 
-// crowd has many wait for a lock, and then lets each of them have it once.
-func crowd(ctx context.Context, b *bench, p peer) ([]float64, error) {
-	const each = 10
-	clients, closeAll, err := b.open(ctx, p, 1+b.small(100, 3), p.lasting())
+// runWaiting measures what idle waiters cost.
+func runWaiting(ctx context.Context, b *bench, p peer) ([]float64, error) {
+	before, err := b.monitor.connections(ctx) // some peers connect when they are opened, others at the first call
+	if err != nil {
+		return nil, err
+	}
+	clients, closeAll, err := b.open(ctx, p, waiters+1, p.lasting())
 	if err != nil {
 		return nil, err
 	}
@@ -216,23 +114,33 @@ func crowd(ctx context.Context, b *bench, p peer) ([]float64, error) {
 	if err != nil {
 		return nil, err
 	}
-	turns, wait := errgroup.WithContext(ctx)
+	wait, cancel := context.WithCancel(ctx)
+	var waits sync.WaitGroup
 	for _, c := range clients[1:] {
-		for range each {
-			turns.Go(func() error { return pair(wait, c, key) })
-		}
+		waits.Go(func() { _ = pair(wait, c, key) }) // ends when the wait is canceled
 	}
-	settle(wait, b.short(longTTL)) // all have asked, and none asks again because it is new
+	defer waits.Wait()
+	defer cancel()
+	settle(ctx, b.short(longTTL)) // new waiters poll more often
 	span := b.short(longTTL / 3)
+	cpu := processorTime()
+	settle(ctx, span)
+	cpu = processorTime() - cpu
 	commands, err := b.monitor.commands(ctx, span)
-	settle(wait, time.Second) // a server that counts no more has told all sessions
-	released := time.Now()
-	err = errors.Join(err, lock.unlock(), turns.Wait())
-	took := time.Since(released)
+	if err != nil {
+		return nil, err
+	}
+	after, err := b.monitor.connections(ctx)
+	if err != nil {
+		return nil, err
+	}
+	cancel()
+	waits.Wait()
 	return []float64{
-		float64(commands) / span.Seconds(),
-		float64(took) / float64(time.Microsecond) / float64(each*(len(clients)-1)),
-	}, err
+		float64(commands) / span.Seconds() / waiters,
+		float64(after-before) / (waiters + 1),
+		cpu.Seconds() * 1000 / span.Seconds() / waiters,
+	}, lock.unlock()
 }
 
 // grant is how a wait ended.
@@ -252,31 +160,9 @@ func await(ctx context.Context, c client, key string) <-chan grant {
 	return granted
 }
 
-// holding has one client hold many locks.
-func holding(locks int) scenario {
-	return scenario{
-		name:   "holding",
-		title:  fmt.Sprintf("%d locks held by one client", locks),
-		steady: true,
-		figures: []figure{
-			heapPerLock,
-			goroutinesPerLock,
-			{"connections", "", true},
-			{"server commands", "/s", true},
-			{"processor time of the server", "ms/s", true},
-		},
-		run: func(ctx context.Context, b *bench, p peer) ([]float64, error) {
-			return hold(ctx, b, p, b.small(locks, 50), b.short(longTTL)) // two or three heartbeats of each
-		},
-	}
-}
-
-// hold measures the memory of n held locks and, unless span is zero, the load on the server.
-func hold(ctx context.Context, b *bench, p peer, n int, span time.Duration) ([]float64, error) {
-	before, err := b.monitor.connections(ctx)
-	if err != nil {
-		return nil, err
-	}
+// runMemory measures the heap and the goroutines that a held lock needs.
+func runMemory(ctx context.Context, b *bench, p peer) ([]float64, error) {
+	n := b.small(1000, 50)
 	clients, closeAll, err := b.open(ctx, p, 1, p.lasting())
 	if err != nil {
 		return nil, err
@@ -302,16 +188,7 @@ func hold(ctx context.Context, b *bench, p peer, n int, span time.Duration) ([]f
 		})
 	}
 	err = takes.Wait()
-	var heapHeld, goroutinesHeld float64
-	var commands int64
-	var after int
-	var work time.Duration
-	if err == nil {
-		heapHeld, goroutinesHeld = footprint()
-		if after, err = b.monitor.connections(ctx); err == nil && span > 0 {
-			commands, work, err = b.load(ctx, span)
-		}
-	}
+	heapHeld, goroutinesHeld := footprint()
 	var releases errgroup.Group
 	releases.SetLimit(atOnce)
 	for _, lock := range locks {
@@ -322,10 +199,7 @@ func hold(ctx context.Context, b *bench, p peer, n int, span time.Duration) ([]f
 	if released := releases.Wait(); err == nil {
 		err = released
 	}
-	return []float64{
-		(heapHeld - heap) / float64(n), (goroutinesHeld - goroutines) / float64(n), float64(after - before),
-		float64(commands) / span.Seconds(), work.Seconds() * 1000 / span.Seconds(),
-	}, err
+	return []float64{(heapHeld - heap) / float64(n), (goroutinesHeld - goroutines) / float64(n)}, err
 }
 
 // footprint is the live heap and the number of goroutines, after what is garbage has gone.

@@ -31,7 +31,6 @@ var tableSystem = system{
 		{name: "statements", open: openStatements("exec"), mute: true},
 		{name: "statements-prepared", open: openStatements("cache_statement"), mute: true},
 	},
-	scenarios: []scenario{uncontended, handoff, roundTrips, goroutines, processes, waiting(1), memory, uniqueKeys},
 }
 
 // upsert is the cheapest table lock: one statement takes a row and another deletes it. It has no

@@ -16,12 +16,11 @@ import (
 // workerJob makes this program a process of a load: its value is a job.
 const workerJob = "LOCKER_BENCH_JOB"
 
-// job is what a worker does: it holds all keys until it is killed, or contends for the first.
+// job is what a worker does: it contends for a key.
 type job struct {
 	System, Peer, URL string
 	TTL, Span         time.Duration
-	Keys              []string
-	Hold              bool
+	Key               string
 	Goroutines        int
 }
 
@@ -91,13 +90,7 @@ func work(ctx context.Context, text string, in io.Reader, out io.Writer) error {
 		return err
 	}
 	defer func() { _ = c.close() }()
-	if j.Hold {
-		for _, key := range j.Keys {
-			if _, err := c.lock(ctx, key); err != nil {
-				return err
-			}
-		}
-	} else if err := pair(ctx, c, j.Keys[0]+"/warm/"+fmt.Sprint(os.Getpid())); err != nil {
+	if err := pair(ctx, c, j.Key+"/warm/"+fmt.Sprint(os.Getpid())); err != nil {
 		return err
 	}
 	if err := json.NewEncoder(out).Encode(true); err != nil {
@@ -105,7 +98,7 @@ func work(ctx context.Context, text string, in io.Reader, out io.Writer) error {
 	}
 	orders := bufio.NewScanner(in)
 	for orders.Scan() { // each line is an order to contend
-		shares, err := contend(ctx, c, func() string { return j.Keys[0] }, j.Goroutines, j.Span)
+		shares, err := contend(ctx, c, func() string { return j.Key }, j.Goroutines, j.Span)
 		if err == nil {
 			err = json.NewEncoder(out).Encode(shares)
 		}
@@ -132,7 +125,7 @@ func runProcesses(ctx context.Context, b *bench, p peer) ([]float64, error) {
 	workers := make([]*worker, b.small(8, 2))
 	key := b.key()
 	for i := range workers {
-		w, err := b.worker(ctx, p, job{TTL: longTTL, Span: span, Keys: []string{key}, Goroutines: goroutines})
+		w, err := b.worker(ctx, p, job{TTL: longTTL, Span: span, Key: key, Goroutines: goroutines})
 		if err != nil {
 			return nil, err
 		}

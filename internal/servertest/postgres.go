@@ -1,12 +1,10 @@
 package servertest
 
 import (
-	"bytes"
 	"context"
-	"encoding/binary"
+	"database/sql"
 	"errors"
 	"fmt"
-	"io"
 	"net"
 	"net/url"
 	"os"
@@ -247,49 +245,36 @@ func readyAtSocket(ctx context.Context, folder string) error {
 	if err != nil || len(sockets) != 1 {
 		return errors.Join(err, fmt.Errorf("it has %d sockets yet", len(sockets)))
 	}
-	return pingPostgres(ctx, "unix", sockets[0])
+	port := strings.TrimPrefix(filepath.Ext(sockets[0]), ".")
+	return pingPostgres(ctx, folder, port)
 }
 
-// pingPostgres logs in. For a local process, use the Unix socket in its directory: only that server
-// can reply there, and it opens its TCP port first.
-func pingPostgres(ctx context.Context, network, addr string) error {
-	conn, err := new(net.Dialer).DialContext(ctx, network, addr)
+// pingPostgres logs in. For a local process, pass its directory as the host: only that server can
+// reply at the Unix socket there, and it opens its TCP port first.
+func pingPostgres(ctx context.Context, host, port string) error {
+	query := url.Values{"host": {host}, "port": {port}, "sslmode": {"disable"}}
+	db, err := sql.Open("pgx", "postgres://postgres@/postgres?"+query.Encode())
 	if err != nil {
-		return err
+		return fmt.Errorf("import internal/servertest/pgtest or pgx's stdlib: %w", err)
 	}
-	defer conn.Close()
-	if err := conn.SetDeadline(time.Now().Add(time.Second)); err != nil {
-		return err
+	defer db.Close()
+	ctx, cancel := context.WithTimeout(ctx, time.Second)
+	defer cancel()
+	conn, err := db.Conn(ctx)
+	if err == nil {
+		return conn.Close()
 	}
-	const protocol = 3 << 16
-	hello := binary.BigEndian.AppendUint32(nil, protocol)
-	hello = append(hello, "user\x00postgres\x00database\x00postgres\x00\x00"...)
-	hello = append(binary.BigEndian.AppendUint32(nil, uint32(len(hello)+4)), hello...)
-	if _, err := conn.Write(hello); err != nil {
-		return err
+	const cannotConnectNow = "57P03" // the server is starting, stopping or recovering
+	if refusal, ok := errors.AsType[postgresError](err); ok && refusal.SQLState() != cannotConnectNow {
+		return nil // a running server's configuration refuses this login
 	}
-	for {
-		var head [5]byte
-		if _, err := io.ReadFull(conn, head[:]); err != nil {
-			return err
-		}
-		body := make([]byte, binary.BigEndian.Uint32(head[1:])-4)
-		if _, err := io.ReadFull(conn, body); err != nil {
-			return err
-		}
-		switch head[0] {
-		case 'E':
-			// The server is starting, stopping or recovering. Any other error comes from a running
-			// server's configuration.
-			if bytes.Contains(body, []byte("C57P03\x00")) {
-				return errors.New(string(bytes.ReplaceAll(body, []byte{0}, []byte(" "))))
-			}
-			return nil
-		case 'Z':
-			_, err := conn.Write([]byte{'X', 0, 0, 0, 4})
-			return err
-		}
-	}
+	return err
+}
+
+// postgresError is an error that the server has sent.
+type postgresError interface {
+	error
+	SQLState() string
 }
 
 // givenPostgres connects to an external server, so that a wrong address fails early with a clear

@@ -1,6 +1,7 @@
 package servertest
 
 import (
+	"bufio"
 	"context"
 	"crypto/tls"
 	"errors"
@@ -97,15 +98,34 @@ func redisArgs(folder string, port int, opts RedisOptions) []string {
 
 // pingRedis checks that a server is ready. For a local process, use the Unix socket in its
 // directory: only that server can reply there, and it opens its other ports first or exits.
+//
+// It sends lines of text, as one would in telnet, so that a single server needs no [RedisDriver].
 func pingRedis(ctx context.Context, network, addr, password string) error {
-	_, err := askRedis(ctx, network, addr, password, []string{"PING"})
-	// Other errors come from a running server's configuration, such as a replica without its
-	// primary.
-	var refusal redisError
-	if errors.As(err, &refusal) && !strings.HasPrefix(refusal.Error(), "LOADING") {
-		return nil
+	conn, err := dialRedis(ctx, network, addr)
+	if err != nil {
+		return err
 	}
-	return err
+	defer conn.Close()
+	commands := []string{"PING"}
+	if password != "" {
+		commands = []string{"AUTH " + strconv.Quote(password), "PING"}
+	}
+	replies := bufio.NewReader(conn)
+	for _, command := range commands {
+		if _, err := fmt.Fprintf(conn, "%s\r\n", command); err != nil {
+			return err
+		}
+		reply, err := replies.ReadString('\n')
+		if err != nil {
+			return err
+		}
+		// Other errors come from a running server's configuration, such as a replica without its
+		// primary.
+		if strings.HasPrefix(reply, "-LOADING") {
+			return errors.New(strings.TrimSpace(reply))
+		}
+	}
+	return nil
 }
 
 // givenRedis connects to an external server, so that a wrong address fails early with a clear error.

@@ -1,103 +1,49 @@
 package servertest
 
 import (
-	"bufio"
 	"context"
 	"errors"
-	"fmt"
-	"io"
 	"net"
-	"strconv"
 	"strings"
 	"time"
 )
 
-// redisConn implements enough of the Redis protocol to control servers.
-type redisConn struct {
-	conn    net.Conn
-	replies *bufio.Reader
-}
+// A RedisDriver sends commands on conn, after the password if there is one, and returns the last
+// reply. It stops at the first error. A reply is a string, an int64, a []any of these, or nil.
+type RedisDriver func(ctx context.Context, conn net.Conn, password string, commands ...[]string) (any, error)
 
-// redisError is an error reply.
-type redisError string
+var redisDriver RedisDriver
 
-func (e redisError) Error() string { return string(e) }
+// RegisterRedisDriver sets the client that controls Sentinel groups and clusters. Package redistest
+// calls it when it is imported.
+func RegisterRedisDriver(d RedisDriver) { redisDriver = d }
 
-// askRedis sends commands on one connection, after the password if there is one, and returns the
-// last reply. The network is "tcp" or "unix". A reply is a string, an int64, a []any of these, or
-// nil.
-func askRedis(ctx context.Context, network, addr, password string, commands ...[]string) (reply any, err error) {
-	conn, err := new(net.Dialer).DialContext(ctx, network, addr)
+// redisTimeout limits one exchange with a Redis, so that a paused server does not block the whole test.
+const redisTimeout = 5 * time.Second
+
+// askRedis passes commands to the [RedisDriver], on a new connection. The network is "tcp" or "unix".
+func askRedis(ctx context.Context, network, addr, password string, commands ...[]string) (any, error) {
+	if redisDriver == nil {
+		return nil, errors.New("no Redis driver: import internal/servertest/redistest")
+	}
+	conn, err := dialRedis(ctx, network, addr)
 	if err != nil {
 		return nil, err
 	}
 	defer conn.Close()
-	// A paused server must not block the whole test.
-	if err := conn.SetDeadline(time.Now().Add(5 * time.Second)); err != nil {
-		return nil, err
-	}
-	c := redisConn{conn, bufio.NewReader(conn)}
-	if password != "" {
-		commands = append([][]string{{"AUTH", password}}, commands...)
-	}
-	for _, command := range commands {
-		if reply, err = c.ask(command...); err != nil {
-			return nil, err
-		}
-	}
-	return reply, nil
+	return redisDriver(ctx, conn, password, commands...)
 }
 
-func (c redisConn) ask(command ...string) (any, error) {
-	var b strings.Builder
-	fmt.Fprintf(&b, "*%d\r\n", len(command))
-	for _, word := range command {
-		fmt.Fprintf(&b, "$%d\r\n%s\r\n", len(word), word)
-	}
-	if _, err := io.WriteString(c.conn, b.String()); err != nil {
-		return nil, err
-	}
-	return c.reply()
-}
-
-func (c redisConn) reply() (any, error) {
-	line, err := c.replies.ReadString('\n')
+// dialRedis returns a connection whose deadline is set to redisTimeout.
+func dialRedis(ctx context.Context, network, addr string) (net.Conn, error) {
+	conn, err := new(net.Dialer).DialContext(ctx, network, addr)
 	if err != nil {
 		return nil, err
 	}
-	line = strings.TrimRight(line, "\r\n")
-	if line == "" {
-		return nil, errors.New("an empty reply")
+	if err := conn.SetDeadline(time.Now().Add(redisTimeout)); err != nil {
+		return nil, errors.Join(err, conn.Close())
 	}
-	kind, text := line[0], line[1:]
-	if kind == '+' {
-		return text, nil
-	}
-	if kind == '-' {
-		return nil, redisError(text)
-	}
-	n, err := strconv.ParseInt(text, 10, 64)
-	switch {
-	case err != nil:
-		return nil, fmt.Errorf("malformed reply %q", line)
-	case kind == ':':
-		return n, nil
-	case n < 0:
-		return nil, nil
-	case kind == '$':
-		b := make([]byte, n+2)
-		_, err := io.ReadFull(c.replies, b)
-		return string(b[:n]), err
-	case kind == '*':
-		list := make([]any, n)
-		for i := range list {
-			if list[i], err = c.reply(); err != nil {
-				return nil, err
-			}
-		}
-		return list, nil
-	}
-	return nil, fmt.Errorf("malformed reply %q", line)
+	return conn, nil
 }
 
 // fields parses a reply that alternates names and values.

@@ -1,6 +1,9 @@
 package servertest
 
-import "context"
+import (
+	"context"
+	"net"
+)
 
 // Remote controls a private server that this package does not run, such as a container. Its methods
 // match those of Server, and are called one at a time.
@@ -38,4 +41,10 @@ func EtcdServes(ctx context.Context, addr string) error {
 }
 
 // PostgresServes returns nil if a PostgreSQL is ready at addr.
-func PostgresServes(ctx context.Context, addr string) error { return pingPostgres(ctx, "tcp", addr) }
+func PostgresServes(ctx context.Context, addr string) error {
+	host, port, err := net.SplitHostPort(addr)
+	if err != nil {
+		return err
+	}
+	return pingPostgres(ctx, host, port)
+}

@@ -9,6 +9,10 @@
 //
 // A private server listens only on 127.0.0.1 and uses a temporary directory. Its processes and files
 // are removed when the test ends, even if the program is killed (see guard). That needs a POSIX shell.
+//
+// This package imports no driver. The tests of every backend import it, and "go mod tidy" downloads
+// what those tests need into a user's module. So a test that starts PostgreSQL must import pgtest or
+// pgx's stdlib, and one that starts a Sentinel group or a Redis Cluster must import redistest.
 package servertest
 
 import (

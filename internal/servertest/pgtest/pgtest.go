@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"github.com/jackc/pgx/v5"
+	_ "github.com/jackc/pgx/v5/stdlib" // servertest logs in through database/sql
 
 	"github.com/locker/locker"
 	"github.com/locker/locker/conformance"

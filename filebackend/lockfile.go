@@ -7,6 +7,8 @@ import (
 	"io/fs"
 	"os"
 	"time"
+
+	"github.com/locker/locker/internal/pace"
 )
 
 // lockFile is a mutex across processes: a permanent file, locked with flock(2).
@@ -34,16 +36,18 @@ func (l *lockFile) lock(ctx context.Context) error {
 	return err
 }
 
+// shortestHold is about how long a process keeps a file locked for a few system calls.
+const shortestHold = 20 * time.Microsecond
+
 // pollLock calls try, with backoff, until it locks the file at path. A blocking flock(2) could not
 // be canceled, and the process that has the lock may be stopped.
 func pollLock(ctx context.Context, path string, maxDelay time.Duration, try func() (bool, error)) error {
-	for delay := 20 * time.Microsecond; ; delay = min(2*delay, maxDelay) {
+	backoff := pace.Backoff{Min: shortestHold, Max: maxDelay}
+	for retry := 0; ; retry++ {
 		if locked, err := try(); locked || err != nil {
 			return err
 		}
-		select {
-		case <-time.NewTimer(delay).C:
-		case <-ctx.Done():
+		if !pace.Sleep(ctx, backoff.Delay(retry)) {
 			return busyError(ctx, path)
 		}
 	}

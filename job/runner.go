@@ -5,12 +5,12 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"math/rand/v2"
 	"sync"
 	"time"
 
 	"github.com/locker/locker"
 	"github.com/locker/locker/internal/locklog"
+	"github.com/locker/locker/internal/pace"
 )
 
 // Limits on one access to the record.
@@ -263,12 +263,16 @@ func (r *runner) write(ctx context.Context) error {
 	return err
 }
 
+// recordBackoff spaces the attempts to reach a record. Its delays are longer than a waiter's,
+// because nobody else can take the lock meanwhile.
+var recordBackoff = pace.Backoff{Min: 100 * time.Millisecond, Max: 2 * time.Second}
+
 // retry calls access once, and again during an outage while ctx is not done and the lock is valid.
 func (r *runner) retry(ctx context.Context, access func(context.Context) error) error {
 	waiting, stop := context.WithTimeout(ctx, retryTimeout)
 	defer stop()
 	var outage error
-	for pause := 100 * time.Millisecond; ; pause = min(2*pause, 2*time.Second) {
+	for retry := 0; ; retry++ {
 		attempt, cancel := context.WithTimeout(context.WithoutCancel(ctx), attemptTimeout)
 		err := access(attempt)
 		cancel()
@@ -282,7 +286,7 @@ func (r *runner) retry(ctx context.Context, access func(context.Context) error) 
 			return err
 		}
 		outage = err
-		timer := time.NewTimer(pause/2 + rand.N(pause))
+		timer := time.NewTimer(pace.Jitter(recordBackoff.Delay(retry)))
 		select {
 		case <-timer.C:
 		case <-waiting.Done():

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/locker/locker/internal/backend"
+	"github.com/locker/locker/internal/pace"
 )
 
 const (
@@ -79,9 +80,7 @@ func (p *pause) await(ctx context.Context) error {
 		if limited && time.Until(deadline) < left {
 			return backend.Unavailable(fmt.Errorf("the API server has too many requests: retry in %v", left.Round(time.Millisecond)))
 		}
-		select {
-		case <-time.NewTimer(left).C:
-		case <-ctx.Done():
+		if !pace.Sleep(ctx, left) {
 			return ctx.Err()
 		}
 	}

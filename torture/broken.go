@@ -14,6 +14,7 @@ import (
 	"time"
 
 	"github.com/locker/locker"
+	"github.com/locker/locker/internal/pace"
 )
 
 // broken holds lockers with planted bugs, which show that a run can detect violations.
@@ -123,7 +124,7 @@ func (k kept) Release(ctx context.Context, lease locker.Lease) error {
 	}
 	go func() {
 		for err := error(nil); err == nil; lease, err = k.Extend(context.Background(), lease) {
-			pause(context.Background(), lease.TTL/3)
+			pace.Sleep(context.Background(), lease.TTL/3)
 		}
 	}()
 	return nil

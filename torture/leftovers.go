@@ -17,13 +17,14 @@ import (
 
 	"github.com/locker/locker"
 	"github.com/locker/locker/conformance"
+	"github.com/locker/locker/internal/pace"
 	"github.com/locker/locker/internal/servertest"
 )
 
 // leftovers checks that nothing is left on the servers. By now the workers have released their
 // locks, and the leases of killed workers have expired.
 func (r *run) leftovers(ctx context.Context) (err error) {
-	for deadline := time.Now().Add(5*time.Second + 10*slack()); ; pause(ctx, 10*time.Millisecond) {
+	for deadline := time.Now().Add(5*time.Second + 10*slack()); ; pace.Sleep(ctx, 10*time.Millisecond) {
 		n, err := r.target.connections()
 		if err != nil {
 			return err

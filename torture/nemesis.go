@@ -10,6 +10,8 @@ import (
 	"sync/atomic"
 	"syscall"
 	"time"
+
+	"github.com/locker/locker/internal/pace"
 )
 
 // nemesis injects faults and ends them.
@@ -87,7 +89,7 @@ func (n *nemesis) rage(ctx context.Context, last time.Duration) error {
 		p.order(order{Do: doChaos})
 	}
 	for end := min(last, now(n.epoch)+n.between(2*n.ttl, 4*n.ttl)); now(n.epoch) < end; {
-		if !pause(ctx, n.between(5*time.Millisecond, 100*time.Millisecond)) {
+		if !pace.Sleep(ctx, n.between(5*time.Millisecond, 100*time.Millisecond)) {
 			return context.Cause(ctx)
 		}
 		if err := n.undo(now(n.epoch)); err != nil {

@@ -13,6 +13,7 @@ import (
 	"syscall"
 	"time"
 
+	"github.com/locker/locker/internal/pace"
 	"github.com/locker/locker/internal/witness"
 )
 
@@ -134,7 +135,7 @@ func (r *run) live(ctx context.Context) error {
 			continue
 		}
 		// By then the leases of killed workers have expired.
-		if !pause(ctx, max(r.Time, healed+r.bound)-now(r.epoch)) {
+		if !pace.Sleep(ctx, max(r.Time, healed+r.bound)-now(r.epoch)) {
 			return context.Cause(ctx)
 		}
 		break
@@ -166,7 +167,7 @@ func (r *run) awaitProgress(ctx context.Context) error {
 			r.tell(event{Kind: kindProgress})
 			return nil
 		}
-		if !pause(ctx, 10*time.Millisecond) {
+		if !pace.Sleep(ctx, 10*time.Millisecond) {
 			return context.Cause(ctx)
 		}
 	}

@@ -16,6 +16,7 @@ import (
 	"github.com/locker/locker/conformance"
 	_ "github.com/locker/locker/etcdbackend"
 	_ "github.com/locker/locker/filebackend"
+	"github.com/locker/locker/internal/pace"
 	"github.com/locker/locker/internal/servertest"
 	_ "github.com/locker/locker/kubebackend"
 	_ "github.com/locker/locker/pgbackend"
@@ -157,7 +158,7 @@ func (t *target) wait(ctx context.Context, key string) (caps locker.Capabilities
 		return caps, err
 	}
 	defer func() { err = errors.Join(err, l.Close(), net.Close()) }()
-	for until := time.Now().Add(2 * t.warmUp); ; pause(ctx, 50*time.Millisecond) {
+	for until := time.Now().Add(2 * t.warmUp); ; pace.Sleep(ctx, 50*time.Millisecond) {
 		if err := tryLock(ctx, l, key); err == nil || time.Now().After(until) || ctx.Err() != nil {
 			return l.Capabilities(), err
 		}
@@ -191,16 +192,4 @@ func tryLock(ctx context.Context, l locker.Locker, key string) error {
 		return err
 	}
 	return lock.Release(ctx)
-}
-
-// pause sleeps for d. It returns false if ctx is done first.
-func pause(ctx context.Context, d time.Duration) bool {
-	timer := time.NewTimer(d)
-	defer timer.Stop()
-	select {
-	case <-timer.C:
-		return true
-	case <-ctx.Done():
-		return false
-	}
 }

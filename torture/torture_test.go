@@ -16,6 +16,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/locker/locker/internal/pace"
 	"github.com/locker/locker/internal/servertest"
 )
 
@@ -166,7 +167,7 @@ func TestEnds(t *testing.T) {
 
 func await(t *testing.T, what string, seen func() bool) {
 	t.Helper()
-	for deadline := time.Now().Add(20 * time.Second); !seen(); pause(t.Context(), time.Millisecond) {
+	for deadline := time.Now().Add(20 * time.Second); !seen(); pace.Sleep(t.Context(), time.Millisecond) {
 		if time.Now().After(deadline) {
 			t.Fatalf("waited 20 s for %s", what)
 		}

@@ -18,6 +18,7 @@ import (
 	"github.com/locker/locker"
 	"github.com/locker/locker/conformance"
 	"github.com/locker/locker/internal/clock"
+	"github.com/locker/locker/internal/pace"
 )
 
 // workerJob is the environment variable that makes this program a worker. Its value is a job in
@@ -93,7 +94,7 @@ func work(text string, in io.Reader, out io.Writer) error {
 	go w.watch()
 	idle := runtime.NumGoroutine()
 	l, err := open(ctx, w.URL, w.net)
-	for err != nil && pause(ctx, 50*time.Millisecond) { // the server may be down
+	for err != nil && pace.Sleep(ctx, 50*time.Millisecond) { // the server may be down
 		l, err = open(ctx, w.URL, w.net)
 	}
 	if err != nil {
@@ -124,7 +125,7 @@ func work(text string, in io.Reader, out io.Writer) error {
 	if err := w.net.Close(); err != nil {
 		return err
 	}
-	for deadline := time.Now().Add(5 * time.Second); runtime.NumGoroutine() > idle && bye.Text == ""; pause(context.Background(), time.Millisecond) {
+	for deadline := time.Now().Add(5 * time.Second); runtime.NumGoroutine() > idle && bye.Text == ""; pace.Sleep(context.Background(), time.Millisecond) {
 		if time.Now().After(deadline) {
 			stacks := make([]byte, 1<<16)
 			bye.Text = string(stacks[:runtime.Stack(stacks, true)])
@@ -158,7 +159,7 @@ func (w *worker) keepOne() (bye event) {
 		if err != nil {
 			return event{Key: key, Text: err.Error()}
 		}
-		pause(lock.Context(), time.Until(lock.Deadline())+w.TTL/2)
+		pace.Sleep(lock.Context(), time.Until(lock.Deadline())+w.TTL/2)
 		err = lock.Err()
 		_ = lock.Release(context.Background()) // repeats the loss, if there was one
 		if err == nil {
@@ -251,7 +252,7 @@ func (w *worker) watch() {
 		w.mu.Lock()
 		w.woke = began
 		w.mu.Unlock()
-		pause(context.Background(), step)
+		pace.Sleep(context.Background(), step)
 		end := now(w.Epoch)
 		if by := end - began - step; by > step {
 			w.mu.Lock()
@@ -303,7 +304,7 @@ func (w *worker) use(ctx context.Context, luck *rand.Rand, key string) {
 	if e.Shared {
 		opts = append(opts, locker.WithShared())
 	}
-	if !pause(ctx, think) {
+	if !pace.Sleep(ctx, think) {
 		return
 	}
 	asked := now(w.Epoch)

@@ -12,6 +12,7 @@ import (
 
 	"github.com/locker/locker"
 	"github.com/locker/locker/conformance"
+	"github.com/locker/locker/internal/pace"
 )
 
 // report prints the results of the check command.
@@ -87,7 +88,7 @@ func (r *report) count(outcome conformance.Outcome) (n int) {
 // showProgress keeps a status line on the terminal up to date.
 func (r *report) showProgress() (stop func()) {
 	return background(func(ctx context.Context) {
-		for sleep(ctx, 200*time.Millisecond) {
+		for pace.Sleep(ctx, 200*time.Millisecond) {
 			r.mu.Lock()
 			r.setStatus(faint.paint(os.Stderr, fmt.Sprintf("%d of %d checks done, %.0f s",
 				len(r.results), conformance.Count(), time.Since(r.began).Seconds())))

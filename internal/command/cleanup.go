@@ -10,6 +10,7 @@ import (
 
 	"github.com/locker/locker"
 	"github.com/locker/locker/conformance"
+	"github.com/locker/locker/internal/pace"
 )
 
 // usedKeys is the set of keys that the conformance suite has requested.
@@ -138,7 +139,7 @@ func forgetOnceFree(ctx context.Context, admin locker.Locker, key string) error 
 		if errors.Is(err, errors.ErrUnsupported) {
 			return nil
 		}
-		if !errors.Is(err, locker.ErrHeld) || !sleep(ctx, 100*time.Millisecond) {
+		if !errors.Is(err, locker.ErrHeld) || !pace.Sleep(ctx, 100*time.Millisecond) {
 			return err
 		}
 	}

@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"context"
 	"log/slog"
-	"math/rand/v2"
 	"net/url"
 	"os"
 	"strings"
@@ -14,6 +13,7 @@ import (
 
 	"github.com/locker/locker"
 	"github.com/locker/locker/internal/lockurl"
+	"github.com/locker/locker/internal/pace"
 
 	_ "github.com/locker/locker/filebackend"
 	_ "github.com/locker/locker/kubebackend"
@@ -136,10 +136,11 @@ func (t target) open(ctx context.Context, logger *slog.Logger) (locker.Locker, e
 func (t target) connect(ctx context.Context, logger *slog.Logger, wait time.Duration) (locker.Locker, time.Duration, error) {
 	defer afterLongWait(func(context.Context) { printMessage("waiting for a connection to the server") })()
 	deadline := time.Now().Add(wait)
-	for delay := 50 * time.Millisecond; ; delay = min(2*delay, time.Second) {
+	backoff := pace.Backoff{Min: 50 * time.Millisecond, Max: time.Second} // as the Client's in an outage
+	for retry := 0; ; retry++ {
 		l, err := t.open(ctx, logger)
 		left := time.Until(deadline)
-		if !isOutage(err) || left <= 0 || !sleep(ctx, min(delay/2+rand.N(delay), left)) {
+		if !isOutage(err) || left <= 0 || !pace.Sleep(ctx, min(pace.Jitter(backoff.Delay(retry)), left)) {
 			return l, max(left, min(wait, time.Second)), err
 		}
 	}

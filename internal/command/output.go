@@ -11,6 +11,8 @@ import (
 	"time"
 	"unicode"
 	"unicode/utf16"
+
+	"github.com/locker/locker/internal/pace"
 )
 
 // commandName prefixes messages. It is set before a command starts.
@@ -102,20 +104,10 @@ const longWait = time.Second
 // afterLongWait calls explain after longWait, if advice is printed.
 func afterLongWait(explain func(context.Context)) (stop func()) {
 	return background(func(ctx context.Context) {
-		if showAdvice && sleep(ctx, longWait) {
+		if showAdvice && pace.Sleep(ctx, longWait) {
 			explain(ctx)
 		}
 	})
-}
-
-// sleep waits for d. It returns false if ctx is done first.
-func sleep(ctx context.Context, d time.Duration) bool {
-	select {
-	case <-time.NewTimer(d).C:
-		return true
-	case <-ctx.Done():
-		return false
-	}
 }
 
 // color is an ANSI graphics code.

@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"github.com/locker/locker"
+	"github.com/locker/locker/internal/pace"
 )
 
 // close closes the client. If the minimum hold needs this process, close waits for its end or
@@ -26,7 +27,7 @@ func (j *job) close(ctx context.Context, client *locker.Client) error {
 	}
 	defer afterLongWait(func(context.Context) { printMessage("keeping the lock for --min-hold %v", j.minHold) })()
 	if rest := j.minHold - time.Since(j.granted); rest < j.ttl {
-		sleep(ctx, rest) // the lease would outlast the hold, and could block the next run
+		pace.Sleep(ctx, rest) // the lease would outlast the hold, and could block the next run
 	}
 	_ = client.Shutdown(ctx) // fails only if interrupted
 	return interruptedBy(ctx)

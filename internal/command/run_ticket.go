@@ -9,6 +9,7 @@ import (
 	"github.com/urfave/cli/v3"
 
 	"github.com/locker/locker"
+	"github.com/locker/locker/internal/pace"
 	"github.com/locker/locker/internal/ticket"
 )
 
@@ -96,7 +97,7 @@ func (j *job) awaitTicket(ctx context.Context, l locker.Locker, deadline time.Ti
 			err = errors.Join(errStepRuns, &locker.HeldError{Key: held.Key, Holder: held.Holder, Remaining: held.Remaining})
 		}
 		temporary := errors.Is(err, errStepRuns) || isOutage(err)
-		if left := time.Until(deadline); !temporary || left <= 0 || !sleep(ctx, min(ticketPoll, left)) {
+		if left := time.Until(deadline); !temporary || left <= 0 || !pace.Sleep(ctx, min(ticketPoll, left)) {
 			return held, err
 		}
 	}

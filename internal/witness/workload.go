@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/locker/locker"
+	"github.com/locker/locker/internal/pace"
 )
 
 // Config describes a run.
@@ -101,7 +102,7 @@ type caller struct {
 
 func (c *caller) play(ctx context.Context) {
 	for end := c.now() + c.Duration; c.now() < end && ctx.Err() == nil; {
-		sleep(ctx, c.upTo(c.Pace))
+		pace.Sleep(ctx, c.upTo(c.Pace))
 		c.callOnce(ctx)
 	}
 }
@@ -146,7 +147,7 @@ func (c *caller) lockAll(ctx context.Context, made call, limit locker.Option) {
 	err := c.Clients[c.client].DoAll(ctx, made.keys, func(ctx context.Context, _ map[string]*locker.Lock) error {
 		ran, granted = true, c.now()
 		c.finish(made, nil)
-		sleep(ctx, c.upTo(c.Pace/4))
+		pace.Sleep(ctx, c.upTo(c.Pace/4))
 		return nil
 	}, limit)
 	if !ran {
@@ -173,7 +174,7 @@ func (c *caller) lock(ctx context.Context, made call, opts []locker.Option) {
 		return
 	}
 	held.key = l.Key()
-	sleep(ctx, length)
+	pace.Sleep(ctx, length)
 	if !made.shared && c.oneIn(5) && c.handOver(ctx, l, held) {
 		return
 	}
@@ -187,7 +188,7 @@ func (c *caller) lock(ctx context.Context, made call, opts []locker.Option) {
 	breaker := c.dice.IntN(len(c.Clients))
 	held.end = c.settled(c.Clients[breaker].Break(ctx, l.Key(), l.Token()))
 	held.endInClient = held.end
-	sleep(l.Context(), c.upTo(c.Pace)) // the work goes on until it is canceled
+	pace.Sleep(l.Context(), c.upTo(c.Pace)) // the work goes on until it is canceled
 	if renewed && breaker != c.client {
 		held.endInClient = max(held.end, c.now())
 	}
@@ -202,9 +203,9 @@ func (c *caller) handOver(ctx context.Context, l *locker.Lock, held hold) bool {
 		return false
 	}
 	if err == nil {
-		sleep(ctx, c.upTo(min(c.Pace, c.TTL)/4))
+		pace.Sleep(ctx, c.upTo(min(c.Pace, c.TTL)/4))
 		err = c.Clients[c.dice.IntN(len(c.Clients))].DoAttached(ctx, ticket, func(ctx context.Context, _ *locker.Lock) error {
-			sleep(ctx, c.upTo(c.Pace/4))
+			pace.Sleep(ctx, c.upTo(c.Pace/4))
 			return nil
 		})
 	}
@@ -212,10 +213,4 @@ func (c *caller) handOver(ctx context.Context, l *locker.Lock, held hold) bool {
 	held.endInClient = held.end
 	c.addHold(held)
 	return true
-}
-
-func sleep(ctx context.Context, d time.Duration) {
-	ctx, cancel := context.WithTimeout(ctx, d)
-	defer cancel()
-	<-ctx.Done()
 }

@@ -123,4 +123,8 @@ func (c *Client) campaign(ctx context.Context, key string, fn func(context.Conte
 
 // wasLost reports whether Release, which has returned, found the lock lost. The error of the work
 // cannot tell, because it may be about another lock.
-func (l *Lock) wasLost() bool { return errors.Is(l.Err(), ErrLost) || errors.Is(l.answer, ErrLost) }
+func (l *Lock) wasLost() bool {
+	lostBeforeRelease := errors.Is(l.Err(), ErrLost)
+	goneAtServer := errors.Is(l.answer, ErrLost)
+	return lostBeforeRelease || goneAtServer
+}

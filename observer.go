@@ -85,6 +85,7 @@ func (k EventKind) String() string {
 	return fmt.Sprintf("EventKind(%d)", uint8(k))
 }
 
+// observe passes an event to the observer of s, if there is one.
 func (c *Client) observe(ctx context.Context, s *settings, event Event) {
 	if s.observer != nil {
 		event.Backend, event.Shared = c.backend(), s.shared
@@ -117,10 +118,11 @@ func (l *Lock) publish(op Operation, waited time.Duration) {
 	l.client.observe(l.ctx, l.settings, Event{Kind: EventAcquire, Op: op, Key: l.key, Token: l.Token(), Duration: waited})
 	returned = true
 	l.mu.Lock()
-	l.op, l.published = op, true
+	l.op = op
+	l.published = true
 	lost := l.end != nil
 	l.mu.Unlock()
-	if lost {
+	if lost { // before it was published, so nothing has reported that yet
 		l.reportLoss()
 	}
 }

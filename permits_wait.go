@@ -45,6 +45,7 @@ func (c *Client) awaitPermit(ctx, wait context.Context, key string, s *settings)
 	deadline, needsLastLook := wait.Deadline()
 	for wait.Err() == nil {
 		offer, target := sem.next(ctx, w, queued.slot)
+		// With an offer, next names no target, and the wait at the server stays as it is.
 		targetMoved := offer == noSlot && target != queued.slot
 		if targetMoved {
 			queued.abandon()
@@ -147,8 +148,9 @@ type semaphore struct {
 	free    []int      // slots to offer, from the end; at first all candidates, as a guess
 	target  waitTarget // the slot for which the first waiter queues at the server
 
-	// unconfirmed holds slots that only a doubtful Inspector says are held. The first waiter tries
-	// them all. If they were offered to several waiters, a later one could get the only free slot.
+	// unconfirmed holds slots that only a doubtful Inspector says are held; see doubtsInspector.
+	// The first waiter tries them all. If they were offered to several waiters, a later one could get
+	// the only free slot.
 	unconfirmed []int
 
 	// The poller is a goroutine that starts when the first waiter runs out of offers.

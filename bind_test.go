@@ -34,3 +34,20 @@ func TestNestedLockFailsAtOnce(t *testing.T) {
 		matches(t, <-detached, nil)
 	})
 }
+
+// The context of a term is derived from the caller's through the context of the whole Lead call.
+func TestNestedLeadSeesTheOuterLockExpireInASuspend(t *testing.T) {
+	bubble(t, func(t *testing.T) {
+		n := &napping{spy: newSpy(t)}
+		c := newClient(t, n)
+		outer := acquire(t, c)
+		err := c.Lead(outer.Context(), "leader", func(ctx context.Context, term *locker.Lock) error {
+			n.suspend(trust)
+			matches(t, term.Err(), nil)
+			matches(t, ctx.Err(), context.Canceled)
+			isLost(t, context.Cause(ctx), outer, locker.ReasonExpired)
+			return nil
+		}, locker.WithTTL(10*ttl))
+		matches(t, err, context.Canceled)
+	})
+}

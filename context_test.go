@@ -10,7 +10,7 @@ import (
 	"github.com/locker/locker/internal/faketime"
 )
 
-// What ends a call's context, whether Done was asked for before, after or not at all.
+// What ends a call's context, with and without a context derived from it.
 func TestCallContext(t *testing.T) {
 	type name string
 	const key name = "key"
@@ -23,9 +23,12 @@ func TestCallContext(t *testing.T) {
 		{"the call is over", func(_, _ context.CancelCauseFunc, call *callContext) { call.end() }, context.Canceled, context.Canceled},
 		{"the caller gives up", func(caller, _ context.CancelCauseFunc, _ *callContext) { caller(errForTest) }, context.Canceled, errForTest},
 		{"the client is closed", func(_, client context.CancelCauseFunc, _ *callContext) { client(ErrClosed) }, context.Canceled, ErrClosed},
-		{"its time is over", func(_, _ context.CancelCauseFunc, _ *callContext) { time.Sleep(time.Second) }, context.DeadlineExceeded, context.DeadlineExceeded},
+		{"its time is over", func(_, _ context.CancelCauseFunc, _ *callContext) {
+			time.Sleep(time.Second)
+			synctest.Wait()
+		}, context.DeadlineExceeded, context.DeadlineExceeded},
 	} {
-		for _, asked := range []bool{false, true} {
+		for _, hasChild := range []bool{false, true} {
 			faketime.Test(t, func(t *testing.T) {
 				parent, caller := context.WithCancelCause(context.WithValue(t.Context(), key, "value"))
 				defer caller(nil)
@@ -33,7 +36,7 @@ func TestCallContext(t *testing.T) {
 				defer client(nil)
 				call := within(parent, owner, time.Second)
 				defer call.end()
-				if asked {
+				if hasChild {
 					derived, cancel := context.WithCancel(call)
 					defer cancel()
 					defer func() {
@@ -49,19 +52,19 @@ func TestCallContext(t *testing.T) {
 					t.Errorf("%s: Err before that: %v", c.name, err)
 				}
 				c.end(caller, client, call)
-				if asked {
+				if hasChild {
 					synctest.Wait() // those who are told
 				}
 				if err := call.Err(); !errors.Is(err, c.err) {
-					t.Errorf("%s, Done asked for %v: Err = %v, want %v", c.name, asked, err, c.err)
+					t.Errorf("%s, with a child %v: Err = %v, want %v", c.name, hasChild, err, c.err)
 				}
 				select {
 				case <-call.Done():
 				default:
-					t.Errorf("%s, Done asked for %v: Done is open", c.name, asked)
+					t.Errorf("%s, with a child %v: Done is open", c.name, hasChild)
 				}
 				if cause := context.Cause(call); !errors.Is(cause, c.cause) {
-					t.Errorf("%s, Done asked for %v: the cause is %v, want %v", c.name, asked, cause, c.cause)
+					t.Errorf("%s, with a child %v: the cause is %v, want %v", c.name, hasChild, cause, c.cause)
 				}
 				if call.Value(key) != "value" {
 					t.Errorf("%s: the caller's value is gone", c.name)
@@ -88,18 +91,4 @@ func TestCallContextDeadline(t *testing.T) {
 			t.Errorf("Err = %v", call.Err())
 		}
 	})
-}
-
-// What a context costs that nobody asks for Done: itself.
-func TestCallContextIsCheap(t *testing.T) {
-	parent, cancel := context.WithCancel(t.Context())
-	defer cancel()
-	if n := testing.AllocsPerRun(100, func() {
-		call := within(parent, parent, time.Second)
-		_, _ = call.Deadline()
-		_ = call.Err()
-		call.end()
-	}); n > 1 {
-		t.Errorf("%v allocations", n)
-	}
 }

@@ -87,8 +87,8 @@ var errNoTransfers = fmt.Errorf("%w: the backend, or a wrapper around it, cannot
 // leaveTo gives the lease of a lock in stateReleasing to the request of a ticket.
 func (l *Lock) leaveTo(ctx context.Context, to Request) error {
 	c, s := l.client, l.settings
-	bounded := within(context.WithoutCancel(ctx), nil, s.releaseTimeout)
-	defer bounded.end()
+	bounded, cancel := context.WithTimeout(context.WithoutCancel(ctx), s.releaseTimeout)
+	defer cancel()
 	err := l.stopRenewals(bounded)
 	if err == nil {
 		_, err = c.transfer(bounded, l.lease, to, s)

@@ -76,8 +76,8 @@ func (l *Lock) endOnce(work error, dispose func() error) error {
 // giveUp disposes of the lease of a lock in stateReleasing. It keeps the lease for the minimum hold,
 // or else releases it at the server.
 func (l *Lock) giveUp(ctx context.Context, minHold time.Duration) error {
-	bounded := within(context.WithoutCancel(ctx), nil, l.settings.releaseTimeout)
-	defer bounded.end()
+	bounded, cancel := context.WithTimeout(context.WithoutCancel(ctx), l.settings.releaseTimeout)
+	defer cancel()
 	err := l.stopRenewals(bounded)
 	renewalsStopped := err == nil
 	if minHold > 0 {
@@ -139,15 +139,11 @@ func (l *Lock) stopRenewals(ctx context.Context) error {
 // attempt succeeded.
 func (c *Client) releaseLease(ctx context.Context, lease Lease, s *settings) error {
 	deadline, _ := ctx.Deadline()
-	values := context.WithoutCancel(ctx) // a call with one deadline costs less than one with two
 	backoff := pace.Backoff{Min: s.releaseTimeout / firstRetryDivisor, Max: s.releaseTimeout / lastRetryDivisor}
 	for retries := 0; ; retries++ {
-		call := within(values, nil, s.releaseTimeout/attemptsPerTimeout)
-		if deadline.Before(call.deadline) {
-			call.deadline = deadline
-		}
+		call, cancel := context.WithTimeout(ctx, s.releaseTimeout/attemptsPerTimeout)
 		err := c.locker.Release(call, lease)
-		call.end()
+		cancel()
 		if retries > 0 && errors.Is(err, ErrLost) {
 			s.logger.InfoContext(ctx, "retried release found the lock gone; assuming that an earlier attempt released it",
 				"key", lease.Key, "token", lease.Token)

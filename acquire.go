@@ -138,7 +138,8 @@ func (c *Client) attempt(ctx, wait context.Context, name string, slot int, s *se
 		return l, nil
 	}
 
-	// A wait that had any reply would match ErrHeld.
+	// A long call may have been waiting for another holder, but its error then matches ErrHeld.
+	// Otherwise the server was silent.
 	silent := time.Since(sent) > pace.Silence && !errors.Is(err, ErrHeld)
 	if silent && errors.Is(err, context.DeadlineExceeded) {
 		err = unavailable(err)

@@ -119,9 +119,6 @@ func (c *cleanups) drain(class cleanupClass) {
 }
 
 // next returns the oldest cleanup of a class. If there is none, the calling worker must stop.
-//
-// A timeout includes the time in the queue, because an outage keeps adding withdrawals. Expired
-// leases are at most those that were held, so they can wait for as long as the Client is open.
 func (c *cleanups) next(class cleanupClass) (cleanup, bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -134,12 +131,23 @@ func (c *cleanups) next(class cleanupClass) (cleanup, bool) {
 		return cleanup{}, false
 	}
 	next := q.pending.Remove(q.pending.Front()).(cleanup)
-	switch {
-	case !class.expired:
-	case c.closing.IsZero():
-		next.start = time.Now()
-	case c.closing.After(next.start):
-		next.start = c.closing
+	if class.expired {
+		next.start = c.expiredTimeoutStart(next.start)
 	}
 	return next, true
+}
+
+// expiredTimeoutStart returns when the timeout starts for the cleanup of an expired lease. The caller
+// holds c.mu.
+//
+// Other timeouts include the time in the queue, because an outage keeps adding withdrawals. Expired
+// leases are at most those that were held, so they can wait for as long as the Client is open.
+func (c *cleanups) expiredTimeoutStart(queued time.Time) time.Time {
+	switch {
+	case c.closing.IsZero():
+		return time.Now()
+	case c.closing.After(queued):
+		return c.closing
+	}
+	return queued
 }

@@ -17,7 +17,7 @@ type Lock struct {
 	settings *settings               // the options of the call that acquired it
 	key      string                  // as the caller named it, without a slot
 	slot     int                     // which of the key's permits it is; 0 for a plain lock
-	ctx      context.Context         // canceled when the lock ends, with the cause
+	ctx      context.Context         // canceled when the lock ends or Shutdown times out
 	cancel   context.CancelCauseFunc // cancels ctx
 	entry    renewal.Entry[*Lock]    // belongs to the Client's scheduler
 
@@ -25,7 +25,7 @@ type Lock struct {
 	// goroutine that then disposes of the lease reads it without mu.
 	mu       sync.Mutex
 	state    lockState     // state.go shows the transitions
-	turn     bool          // the lock must still leave the Client's queue for its key
+	turn     bool          // the request had a turn in the Client's queue, and passTurn has not run
 	renewals renewalStatus // how the renewals have gone
 	end      error         // why the lock ended: a *LostError or ErrReleased; nil until then
 	timer    *time.Timer   // runs onTimer; nil until the grant
@@ -36,8 +36,8 @@ type Lock struct {
 	validity validity // how long that lease can be relied on
 	hold     holdTime // what the minimum and maximum hold are measured against
 
-	reportStatus
-	releaseResult
+	reportStatus  // for the observer
+	releaseResult // for repeated calls of Release
 }
 
 // reportStatus is what a Lock needs to report its events.

@@ -36,7 +36,8 @@ func (l *Lock) discard(ctx context.Context) {
 	_ = l.release(ctx, 0, nil) // on failure the lock expires
 }
 
-// release implements Release. Work is the result of the work, for the observer.
+// release implements Release: endOnce ends the lock in this process, and giveUp then frees the key at
+// the server. Work is the result of the work, for the observer.
 func (l *Lock) release(ctx context.Context, minHold time.Duration, work error) error {
 	return l.endOnce(work, func() error { return l.giveUp(ctx, minHold) })
 }

@@ -37,13 +37,16 @@ type renewer struct {
 }
 
 func newRenewer(c *Client) *renewer {
-	r, limit := &renewer{client: c}, 1
+	r := &renewer{client: c}
+	limit := 1
 	if b, ok := c.locker.(BatchExtender); ok { // not As: a batch would bypass a wrapper's Extend
-		r.batches, limit = b, b.BatchLimit(c.locker)
+		r.batches = b
+		limit = b.BatchLimit(c.locker)
 	}
 	r.shards, _ = As[Sharder](c.locker)
 	r.Scheduler = renewal.New(limit, func(req *renewal.Request[*Lock]) {
-		c.work.Go(func() { _ = r.send(req) }) // safe, because the locks themselves are still counted
+		// Close cannot have finished waiting for c.work, because the request's locks are counted in it.
+		c.work.Go(func() { _ = r.send(req) })
 	})
 	return r
 }

@@ -25,6 +25,9 @@ import (
 // The work may rely on the lock only in stateValid. Leaving that state ends the lock: it sets
 // Lock.end and cancels the context. The later states only dispose of the lease, which the server may
 // still hold. Close waits for every lock that has been valid to reach stateGone.
+//
+// A canceled context does not imply that the lock has ended. If Shutdown times out, it cancels the
+// context to stop the work, and the lock stays valid and renewed until it is released.
 type lockState uint8
 
 const (
@@ -141,8 +144,8 @@ func (l *Lock) forget() {
 	l.client.drop(l)
 }
 
-// passTurn lets the Client's next request for the key go to the server. Only the first call has an
-// effect. The caller holds l.mu.
+// passTurn removes the lock from the Client's queue, so that it no longer holds back local requests
+// for its key. Only the first call has an effect. The caller holds l.mu.
 func (l *Lock) passTurn() {
 	if l.turn {
 		l.turn = false

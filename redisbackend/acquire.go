@@ -40,13 +40,15 @@ func (b *Backend) Acquire(ctx context.Context, req locker.Request) (locker.Lease
 		if out.Stray {
 			b.strays.Add(req.ID)
 		}
-		return locker.Lease{}, b.core.acquireError(ctx, req, err, out.Stray || w.queued)
+		pending := out.Stray || w.queued
+		return locker.Lease{}, b.core.acquireError(ctx, req, err, pending)
 	}
 	b.hub.Granted(req.ID)
 	out.Lease.State = &grant{owner: b.core, shared: req.Shared, stray: out.Stray}
 	return out.Lease, nil
 }
 
+// waiter is the state that the polls of one Acquire share.
 type waiter struct {
 	backend  *Backend
 	req      locker.Request
@@ -54,6 +56,7 @@ type waiter struct {
 	requeued time.Time // when it last found that it had lost its place
 }
 
+// poll asks the server for the lock once. It is the [waiting.Loop]'s Poll.
 func (w *waiter) poll(ctx context.Context, mode script.Mode) (waiting.Outcome, error) {
 	b := w.backend
 	res, err := b.do(ctx, b.core.store.Acquire(w.req, mode))
@@ -64,12 +67,14 @@ func (w *waiter) poll(ctx context.Context, mode script.Mode) (waiting.Outcome, e
 		return waiting.Outcome{Stray: res.Stray}, waiting.ErrFinished
 	case res.Status == script.OK:
 		return waiting.Outcome{Lease: script.Lease(w.req, res.Token, res.Sent), Stray: res.Stray}, nil
-	case res.Status == script.Queued && mode == script.Poll:
+	case res.Status == script.Queued && mode == script.Poll: // it was queued before, so it had lost its place
 		w.requeued = time.Now()
 	}
 	w.queued = mode != script.Once
 	delay := waiting.Delay(res.Remaining, res.Position)
-	if !b.core.caps.Notifies || b.hub.Refused() || time.Since(w.requeued) < fastPollTime {
+	getsWakeUps := b.core.caps.Notifies && !b.hub.Refused()
+	missedWakeUp := time.Since(w.requeued) < fastPollTime
+	if !getsWakeUps || missedWakeUp {
 		delay = min(delay, waiting.FastPoll)
 	}
 	held := &locker.HeldError{Key: w.req.Key, Holder: res.Label, Remaining: res.Remaining}
@@ -84,7 +89,8 @@ func (r *Redlock) Acquire(ctx context.Context, req locker.Request) (locker.Lease
 	if err := r.core.admit(ctx, req); err != nil {
 		return locker.Lease{}, err
 	}
-	lease, claim, err := r.group.Acquire(ctx, req, !r.core.caps.Notifies)
+	fastPoll := !r.core.caps.Notifies
+	lease, claim, err := r.group.Acquire(ctx, req, fastPoll)
 	if err != nil {
 		return locker.Lease{}, r.core.acquireError(ctx, req, err, claim.Pending())
 	}

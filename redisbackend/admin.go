@@ -75,7 +75,8 @@ func (b *Backend) Break(ctx context.Context, held locker.Holding) error {
 			return err
 		}
 		res, err := b.do(ctx, b.core.store.Break(held.Key, "", held.Token).Declare(held.ID))
-		switch stray = stray || res.Stray; {
+		stray = stray || res.Stray
+		switch {
 		case err != nil || res.Status == script.OK:
 			return err
 		case stray:

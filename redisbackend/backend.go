@@ -88,18 +88,22 @@ func newBackend(ctx context.Context, opts Options, connect func() (topology.Rout
 	}
 	failover := router.Failover()
 	c.examiner.Failover = failover.Automatic
-	c.caps.Fair, c.caps.Fencing, c.caps.EarlyFree = true, locker.FencingCrash, locker.EarlyFreeRestart
+	c.caps.Fair = true
 	c.caps.Shared = true
-	if failover.Candidates == 0 || opts.Replicas < failover.Candidates {
+	c.caps.Fencing = locker.FencingCrash
+	c.caps.EarlyFree = locker.EarlyFreeRestart
+	allReplicasConfirm := failover.Candidates != 0 && opts.Replicas >= failover.Candidates
+	if !allReplicasConfirm {
 		c.caps.EarlyFree |= locker.EarlyFreeFailover
 	}
 	if err := c.start(ctx, router); err != nil {
 		return nil, err
 	}
-	hub := notify.NewHub(c.gate, router, c.store.Channel(), func(ctx context.Context, key, id string) (bool, error) {
+	isLost := func(ctx context.Context, key, id string) (bool, error) {
 		res := router.Do(ctx, c.store.InspectFor(key, id).At(script.CleanUp))[0]
 		return res.ID != id, res.Err
-	})
+	}
+	hub := notify.NewHub(c.gate, router, c.store.Channel(), isLost)
 	return &Backend{strays: new(backend.Finished), core: c, router: router, hub: hub}, nil
 }
 

@@ -19,6 +19,10 @@ import (
 	"github.com/locker/locker/redisbackend/internal/waiting"
 )
 
+// expiryDelay is how long after the end of a lease a waiter may get the lock. It covers the waiter's
+// timer, its jitter and its poll.
+const expiryDelay = 50 * time.Millisecond
+
 // servers are the connections of a Backend or a Redlock.
 type servers interface {
 	Primaries(context.Context) ([]*transport.Node, error)
@@ -48,7 +52,7 @@ func newCore(name string, opts Options) (*core, error) {
 			Backend:     name,
 			MinTTL:      locker.MinTTL,
 			Granularity: time.Microsecond,
-			Expiry:      50 * time.Millisecond, // a waiter's timer, its jitter and its poll
+			Expiry:      expiryDelay,
 			Fallback:    waiting.Fallback,
 			Labels:      true,
 		},
@@ -67,7 +71,8 @@ func (c *core) start(ctx context.Context, s servers) error {
 		c.close()
 		return err
 	}
-	c.caps.Notifies, c.caps.ReportsLoss = report.Publishes(), report.Publishes()
+	c.caps.Notifies = report.Publishes()
+	c.caps.ReportsLoss = report.Publishes()
 	for _, risk := range report.EvictionRisks() {
 		c.caps.EarlyFree |= locker.EarlyFreeEviction
 		c.logger.WarnContext(ctx, risk.Message, "backend", c.caps.Backend)
@@ -111,7 +116,7 @@ func (c *core) wrap(ctx context.Context, op, key string, err error) error {
 		return nil
 	case c.gate.Context().Err() != nil, errors.Is(err, locker.ErrClosed):
 		return locker.ErrClosed
-	case errors.Is(err, locker.ErrLost):
+	case errors.Is(err, locker.ErrLost): // a definite result, even if ctx has ended since
 	case ctx.Err() != nil && !errors.Is(err, ctx.Err()):
 		err = fmt.Errorf("%w: %w", ctx.Err(), err)
 	}
@@ -132,7 +137,7 @@ type grant struct {
 	claim    *redlock.Claim // nil for a Backend
 	shared   bool           // it is a reader
 	stray    bool           // a copy of the request may still be in flight
-	released atomic.Bool
+	released atomic.Bool    // a Release has succeeded
 }
 
 func (c *core) grantOf(lease locker.Lease) (*grant, error) {

@@ -40,7 +40,7 @@ func (b *Backend) ExtendBatch(ctx context.Context, leases []locker.Lease) []lock
 	if len(calls) == 0 {
 		return results
 	}
-	replies := b.router.Do(ctx, calls...)
+	replies := b.router.Do(ctx, calls...) // one for each lease that has no error yet
 	for i, lease := range leases {
 		if results[i].Err != nil {
 			continue
@@ -80,7 +80,8 @@ func (r *Redlock) Extend(ctx context.Context, lease locker.Lease) (locker.Lease,
 	if err != nil {
 		return locker.Lease{}, err
 	}
-	if lease.Start, err = g.claim.Extend(ctx, lease); err != nil {
+	lease.Start, err = g.claim.Extend(ctx, lease)
+	if err != nil {
 		return locker.Lease{}, r.core.wrap(ctx, "extend", lease.Key, err)
 	}
 	return lease, nil
@@ -104,7 +105,8 @@ func (r *Redlock) BatchLimit(l locker.Locker) int {
 // renewable returns a lease's grant, or the reason why its renewal must not be sent.
 func (c *core) renewable(ctx context.Context, lease locker.Lease) (*grant, error) {
 	g, err := c.grantOf(lease)
-	if err == nil && (lease.TTL < locker.MinTTL || lease.TTL > locker.MaxTTL) {
+	validTTL := locker.MinTTL <= lease.TTL && lease.TTL <= locker.MaxTTL
+	if err == nil && !validTTL {
 		err = fmt.Errorf("TTL %v is not between %v and %v", lease.TTL, locker.MinTTL, locker.MaxTTL)
 	}
 	return g, c.wrap(ctx, "extend", lease.Key, cmp.Or(ctx.Err(), c.gate.Context().Err(), err))

@@ -5,9 +5,9 @@ import (
 	"context"
 	"iter"
 	"slices"
-	"time"
 
 	"github.com/locker/locker"
+	"github.com/locker/locker/internal/pace"
 	"github.com/locker/locker/redisbackend/internal/keyspace"
 	"github.com/locker/locker/redisbackend/internal/script"
 	"github.com/locker/locker/redisbackend/internal/transport"
@@ -23,6 +23,9 @@ func (r *Redlock) List(ctx context.Context) iter.Seq2[locker.Holding, error] {
 	return r.core.list(ctx, r.group.Inspect)
 }
 
+// spareScanTimeout bounds a scan on a Redlock server that the listing can do without.
+const spareScanTimeout = pace.Silence
+
 type inspectFunc func(ctx context.Context, key string) (locker.Holding, error)
 
 // list yields outside of run, so that the loop's body may call Close.
@@ -31,14 +34,16 @@ func (c *core) list(ctx context.Context, inspect inspectFunc) iter.Seq2[locker.H
 		l := listing{core: c, inspect: inspect, seen: make(map[string]bool)}
 		err := c.run(ctx, "list", "", l.start)
 		for err == nil && len(l.nodes) > 0 {
-			if err = c.run(ctx, "list", "", l.nextPage); err != nil {
+			err = c.run(ctx, "list", "", l.nextPage)
+			if err != nil {
 				break
 			}
 			for _, h := range l.page {
 				if h.Token == 0 {
 					continue
 				}
-				if l.seen[h.Key] = true; !yield(h, nil) {
+				l.seen[h.Key] = true
+				if !yield(h, nil) {
 					return
 				}
 			}
@@ -70,18 +75,20 @@ func (l *listing) start(ctx context.Context) (err error) {
 
 func (l *listing) nextPage(ctx context.Context) error {
 	scanCtx := ctx
-	if l.spare > 0 { // do not wait long for a server that is not needed
+	if l.spare > 0 {
 		var cancel context.CancelFunc
-		scanCtx, cancel = context.WithTimeout(ctx, time.Second)
+		scanCtx, cancel = context.WithTimeout(ctx, spareScanTimeout)
 		defer cancel()
 	}
 	page, err := keyspace.Scan(scanCtx, l.nodes[0], l.core.store, l.cursor)
 	if err != nil {
-		if l.spare--; l.spare < 0 {
+		l.spare--
+		if l.spare < 0 {
 			return err
 		}
 	}
-	if l.cursor = page.Next; l.cursor == 0 {
+	l.cursor = page.Next
+	if l.cursor == 0 { // the server is done, or has failed
 		l.nodes = l.nodes[1:]
 	}
 	names := slices.DeleteFunc(page.Names, func(name string) bool { return l.seen[name] })

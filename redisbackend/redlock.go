@@ -93,7 +93,8 @@ func newRedlock(ctx context.Context, configs []transport.Config, opts RedlockOpt
 	if err != nil {
 		return nil, err
 	}
-	c.examiner.Redlock, c.examiner.Durable = true, opts.Durable
+	c.examiner.Redlock = true
+	c.examiner.Durable = opts.Durable
 	c.caps.Fencing = locker.FencingFailover
 	if !opts.Durable {
 		c.caps.EarlyFree = locker.EarlyFreeRestart // of a majority at once

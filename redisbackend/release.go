@@ -16,14 +16,15 @@ var errNotWithdrawn = backend.Unavailable(errors.New(
 func (b *Backend) Release(ctx context.Context, lease locker.Lease) error {
 	b.hub.Remove(lease.ID)
 	return b.core.release(ctx, lease, func(ctx context.Context, g *grant) error {
+		withdrawal := g == nil
 		kind := script.ReleasePlain
-		if g == nil {
+		if withdrawal {
 			kind = script.Withdraw
 		} else if g.stray {
 			kind = script.ReleaseLate
 		}
 		release := b.core.store.Release
-		if g == nil || g.shared { // a withdrawal does not say what it is for
+		if withdrawal || g.shared { // a withdrawal may be that of a reader
 			release = b.core.store.ReleaseShared
 		}
 		res, err := b.do(ctx, release(lease.Key, lease.ID, kind))
@@ -47,10 +48,12 @@ func (r *Redlock) Release(ctx context.Context, lease locker.Lease) error {
 	})
 }
 
-// release calls free, unless the lease was released before. The grant is nil for a clean-up.
+// release calls free, unless the lease was released before. The grant is nil for a withdrawal,
+// which undoes an Acquire that has failed.
 func (c *core) release(ctx context.Context, lease locker.Lease, free func(context.Context, *grant) error) error {
 	return c.run(ctx, "release", lease.Key, func(ctx context.Context) error {
-		if lease.Token == 0 && lease.State == nil {
+		withdrawal := lease.Token == 0 && lease.State == nil
+		if withdrawal {
 			if !isValid(lease.Key) { // Acquire has refused it, so there is nothing to undo
 				return nil
 			}
@@ -60,7 +63,8 @@ func (c *core) release(ctx context.Context, lease locker.Lease, free func(contex
 		if err != nil || g.released.Load() {
 			return err
 		}
-		if err = free(ctx, g); err == nil {
+		err = free(ctx, g)
+		if err == nil {
 			g.released.Store(true)
 		}
 		return err

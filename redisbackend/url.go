@@ -53,7 +53,12 @@ func init() {
 	}
 }
 
-const defaultDialTimeout = 3 * time.Second
+const (
+	// defaultDialTimeout leaves time for a lost SYN to be sent again.
+	defaultDialTimeout = 3 * time.Second
+	// tcpKeepAlive is short enough to keep a NAT from forgetting an idle connection.
+	tcpKeepAlive = 30 * time.Second
+)
 
 // target is the content of a URL.
 type target struct {
@@ -149,7 +154,8 @@ func (t *target) parseHosts(u *url.URL) error {
 		if u.Host != "" || u.Path == "" {
 			return errors.New("the URL names no socket: write redis+unix:///path/to/socket?db=0")
 		}
-		t.redis.Network, t.addrs = "unix", []string{u.Path}
+		t.redis.Network = "unix"
+		t.addrs = []string{u.Path}
 		return nil
 	}
 	hosts := append(strings.Split(u.Host, ","), u.Query()["addr"]...)
@@ -175,7 +181,7 @@ func (t *target) parseHosts(u *url.URL) error {
 
 func (t *target) setDialer(dial transport.DialFunc) error {
 	if dial == nil {
-		dial = (&net.Dialer{KeepAlive: 30 * time.Second}).DialContext
+		dial = (&net.Dialer{KeepAlive: tcpKeepAlive}).DialContext
 	}
 	if !t.useTLS {
 		if t.tls != (urlparam.TLS{}) {

@@ -44,7 +44,9 @@ func (t *target) parseParams(u *url.URL) error {
 	}
 	t.redis.Username = u.User.Username()
 	t.redis.Password, _ = u.User.Password()
-	if t.redis.Username != "" && query.Has("username") || t.redis.Password != "" && query.Has("password") {
+	twoUsers := t.redis.Username != "" && query.Has("username")
+	twoPasswords := t.redis.Password != "" && query.Has("password")
+	if twoUsers || twoPasswords {
 		return errors.New("the URL has credentials both before the host and as parameters")
 	}
 	if err := t.params().Parse(query); err != nil {

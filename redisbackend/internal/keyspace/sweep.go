@@ -7,12 +7,14 @@ import (
 
 	"github.com/redis/go-redis/v9"
 
+	"github.com/locker/locker/internal/pace"
 	"github.com/locker/locker/redisbackend/internal/review"
 	"github.com/locker/locker/redisbackend/internal/script"
 	"github.com/locker/locker/redisbackend/internal/transport"
 )
 
 const (
+	// sweepInterval can be long, because an abandoned lock only takes up memory.
 	sweepInterval = time.Minute
 	// A sweep goes on while each page has this many abandoned locks, as Redis's own expiry does.
 	// That bounds their share of the keys without regular scans of the whole database.
@@ -34,7 +36,7 @@ func (s *Sweeper) Run(ctx context.Context, now bool) {
 	if now {
 		s.step(ctx)
 	}
-	for transport.Sleep(ctx, sweepInterval) {
+	for pace.Sleep(ctx, sweepInterval) {
 		s.step(ctx)
 	}
 }
@@ -50,7 +52,8 @@ func (s *Sweeper) step(ctx context.Context) {
 		if err == nil && review.NeedsPinning(transport.Info(info)) {
 			s.Store.Pin()
 		}
-		if err != nil && !transport.IsReply(err) || !review.MayHavePinned(transport.Info(info), s.Redlock) {
+		unreachable := err != nil && !transport.IsReply(err) // a server that refuses INFO is swept
+		if unreachable || !review.MayHavePinned(transport.Info(info), s.Redlock) {
 			continue
 		}
 		cursor, ok := s.cursors[n.Addr]
@@ -70,7 +73,8 @@ func (s *Sweeper) sweep(ctx context.Context, n *transport.Node, cursor uint64) (
 		if err != nil {
 			return 0
 		}
-		reclaimed, calls := 0, s.reclaims(ctx, n, page.Names)
+		reclaimed := 0
+		calls := s.reclaims(ctx, n, page.Names)
 		for _, name := range page.Shared {
 			calls = append(calls, s.Store.ReclaimReaders(name))
 		}
@@ -79,7 +83,8 @@ func (s *Sweeper) sweep(ctx context.Context, n *transport.Node, cursor uint64) (
 				reclaimed++
 			}
 		}
-		if cursor = page.Next; reclaimed < sweepThreshold {
+		cursor = page.Next
+		if reclaimed < sweepThreshold {
 			return cursor
 		}
 	}

@@ -18,7 +18,7 @@ type Watcher struct {
 	Key  string
 	Wake chan<- struct{}     // buffered; nil if the request does not wait
 	Lost func(locker.Reason) // called at most once; may be nil
-	held bool
+	held bool                // the request was granted
 }
 
 func (w *Watcher) wake() {
@@ -73,7 +73,8 @@ func (h *Hub) Granted(id string) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	if w := h.watchers[id]; w != nil && w.Lost != nil {
-		w.Wake, w.held = nil, true
+		w.Wake = nil
+		w.held = true
 	} else {
 		delete(h.watchers, id)
 	}

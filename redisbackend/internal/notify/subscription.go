@@ -9,15 +9,19 @@ import (
 
 	"github.com/redis/go-redis/v9"
 
+	"github.com/locker/locker/internal/pace"
 	"github.com/locker/locker/redisbackend/internal/transport"
 )
 
 const (
-	pingInterval   = 10 * time.Second // of silence before the connection is probed
-	minBackoff     = 50 * time.Millisecond
-	maxBackoff     = time.Second
-	refusedBackoff = 5 * time.Minute // after the server has refused SUBSCRIBE
+	// pingInterval is how long a connection may be silent before it is probed.
+	pingInterval = 10 * time.Second
+	// refusedDelay follows a refusal of SUBSCRIBE, which lasts until an operator changes a setting.
+	refusedDelay = 5 * time.Minute
 )
+
+// reconnectBackoff spaces the attempts to subscribe. Waiters depend on their polls meanwhile.
+var reconnectBackoff = pace.Backoff{Min: 50 * time.Millisecond, Max: time.Second}
 
 // Source opens subscriptions.
 type Source interface {
@@ -38,15 +42,26 @@ type Subscription struct {
 
 // Run listens until ctx ends.
 func (s Subscription) Run(ctx context.Context) {
-	for backoff := minBackoff; ; backoff = min(2*backoff, maxBackoff) {
-		subscribed, err := s.listen(ctx)
-		if subscribed {
-			backoff = minBackoff
-		} else if transport.IsRefusal(err.Error()) {
+	retries := 0     // since the last subscription
+	refused := false // at any of them
+	for {
+		var delay time.Duration
+		switch subscribed, err := s.listen(ctx); {
+		case subscribed:
+			retries = 0
+			refused = false
+			delay = reconnectBackoff.Min
+		case transport.IsRefusal(err.Error()):
 			s.OnSubscribe(false)
-			backoff = refusedBackoff
+			refused = true
+			delay = refusedDelay
+		case refused:
+			delay = reconnectBackoff.Max
+		default:
+			delay = reconnectBackoff.Delay(retries)
 		}
-		if !transport.Sleep(ctx, transport.Jitter(backoff)) {
+		retries++
+		if !pace.Sleep(ctx, pace.Between(delay/2, delay)) {
 			return
 		}
 	}
@@ -66,7 +81,8 @@ func (s Subscription) listen(ctx context.Context) (subscribed bool, _ error) {
 	// A canceled context keeps go-redis from reconnecting by itself, without a backoff.
 	noRedial, cancel := context.WithCancel(ctx)
 	cancel()
-	for expecting := true; ; {
+	expecting := true // a reply to SUBSCRIBE or PING
+	for {
 		timeout := cmp.Or(s.pingInterval, pingInterval)
 		if expecting {
 			timeout = transport.Timeout

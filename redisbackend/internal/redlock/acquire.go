@@ -2,23 +2,27 @@ package redlock
 
 import (
 	"context"
-	"math/rand/v2"
 	"slices"
 	"sync/atomic"
 	"time"
 
 	"github.com/locker/locker"
+	"github.com/locker/locker/internal/pace"
 	"github.com/locker/locker/redisbackend/internal/notify"
 	"github.com/locker/locker/redisbackend/internal/script"
-	"github.com/locker/locker/redisbackend/internal/transport"
 	"github.com/locker/locker/redisbackend/internal/waiting"
 )
 
 const (
 	// splitTries is how often a request that does not wait tries when the votes are split.
 	splitTries = 8
+	// splitDelay is the least pause after split votes. It lets the rivals yield theirs.
 	splitDelay = 2 * time.Millisecond
 )
+
+// splitBackoff is the range of the random time that is added to splitDelay, so that one of the
+// rivals comes first. The tries end before it reaches its maximum.
+var splitBackoff = pace.Backoff{Min: splitDelay, Max: splitDelay << splitTries}
 
 // Claim is a request that waits for a lock or holds it.
 type Claim struct {
@@ -40,7 +44,7 @@ func (g *Group) Acquire(ctx context.Context, req locker.Request, fastPoll bool) 
 	loop := waiting.Loop{Quorum: g.quorum, Closed: g.gate.Context().Done()}
 	loop.Poll = func(ctx context.Context, mode script.Mode) (waiting.Outcome, error) {
 		out, err := c.poll(ctx, mode)
-		if fastPoll || !slices.ContainsFunc(g.servers, func(s *server) bool { return !s.hub.Refused() }) {
+		if fastPoll || g.allRefuseSubscription() {
 			out.Delay = min(out.Delay, waiting.FastPoll)
 		}
 		return out, err
@@ -48,11 +52,13 @@ func (g *Group) Acquire(ctx context.Context, req locker.Request, fastPoll bool) 
 	watcher := notify.Watcher{Key: req.Key}
 	if !req.NoWait {
 		wake := make(chan struct{}, 2*len(g.servers))
-		loop.Wake, watcher.Wake = wake, wake
+		loop.Wake = wake
+		watcher.Wake = wake
 	}
 	if req.Lost != nil {
 		watcher.Lost = func(reason locker.Reason) {
-			if int(c.revoked.Add(1)) == g.quorum {
+			revoked := int(c.revoked.Add(1))
+			if revoked == g.quorum {
 				req.Lost(reason)
 			}
 		}
@@ -74,6 +80,11 @@ func (g *Group) Acquire(ctx context.Context, req locker.Request, fastPoll bool) 
 // Pending reports whether a request that failed may have a vote or a place in a queue.
 func (c *Claim) Pending() bool { return c.queued || len(c.loose) > 0 }
 
+// allRefuseSubscription reports whether no server can deliver wake-ups.
+func (g *Group) allRefuseSubscription() bool {
+	return !slices.ContainsFunc(g.servers, func(s *server) bool { return !s.hub.Refused() })
+}
+
 func (g *Group) unwatch(id string) {
 	for _, s := range g.servers {
 		s.hub.Remove(id)
@@ -88,8 +99,9 @@ func (c *Claim) poll(ctx context.Context, mode script.Mode) (waiting.Outcome, er
 	if mode != script.Once {
 		return v.Outcome, err
 	}
-	for try := 1; err == nil && (v.split && try < splitTries || v.uncertain && try == 1); try++ {
-		if !transport.Sleep(ctx, splitDelay+rand.N(splitDelay<<try)) {
+	for tries := 1; err == nil && v.worthRetry(tries); tries++ {
+		delay := splitDelay + pace.Between(0, splitBackoff.Delay(tries))
+		if !pace.Sleep(ctx, delay) {
 			return waiting.Outcome{}, ctx.Err()
 		}
 		v, err = c.attempt(ctx)
@@ -97,7 +109,7 @@ func (c *Claim) poll(ctx context.Context, mode script.Mode) (waiting.Outcome, er
 	if v.Refusal != nil {
 		rd := c.group.undo(ctx, c.loose, c.group.Store.Release(c.vote.Key, c.vote.ID, script.Withdraw))
 		rd.decided()
-		_ = slices.Collect(rd.replies(ctx))
+		_ = slices.Collect(rd.replies(ctx)) // only waits for them
 	}
 	return v.Outcome, err
 }
@@ -116,7 +128,10 @@ func (c *Claim) attempt(ctx context.Context) (verdict, error) {
 		return verdict{Outcome: waiting.Outcome{Lease: script.Lease(c.vote.Request, token, e.began)}}, nil
 	}
 	unsettled := e.unsettled()
-	c.queued = c.queued || len(e.refusals) > 0 && c.vote.Mode != script.Once
+	waits := c.vote.Mode != script.Once
+	if waits && len(e.refusals) > 0 { // a server that refuses a waiter queues it
+		c.queued = true
+	}
 	g.undo(ctx, unsettled, g.Store.Yield(c.vote))
 	for _, s := range unsettled {
 		if !slices.Contains(c.loose, s) {

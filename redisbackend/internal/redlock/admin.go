@@ -10,13 +10,18 @@ import (
 	"github.com/locker/locker/redisbackend/internal/script"
 )
 
+// inspectWait is how long inspect waits for the other servers once a majority has replied. It is
+// long, because a bare majority may show a different token than all servers.
+const inspectWait = time.Second
+
 // inspect returns the state of a lock on at least a majority. It stops early if enough, which may
 // be nil, returns true.
 func (g *Group) inspect(ctx context.Context, key string, enough func([]*reply) bool) (states []*reply, _ error) {
 	rd := g.broadcast(ctx, g.Store.Inspect(key))
-	rd.wait = time.Second // a bare majority may show a different token than all servers
+	rd.wait = inspectWait
 	for r := range rd.replies(ctx) {
-		if states = append(states, r); enough != nil && enough(states) {
+		states = append(states, r)
+		if enough != nil && enough(states) {
 			return states, nil
 		}
 	}
@@ -35,8 +40,11 @@ func mostCommon[T cmp.Ordered](states []*reply, field func(*reply) T) (best T, c
 	counts := make(map[T]int)
 	for _, r := range states {
 		value := field(r)
-		if counts[value]++; counts[value] > count || counts[value] == count && value > best {
-			best, count = value, counts[value]
+		counts[value]++
+		winsTie := counts[value] == count && value > best
+		if counts[value] > count || winsTie {
+			best = value
+			count = counts[value]
 		}
 	}
 	return best, count
@@ -59,7 +67,10 @@ func (g *Group) Inspect(ctx context.Context, key string) (locker.Holding, error)
 	votes := filter(states, func(r *reply) bool { return r.ID == id })
 	slices.SortFunc(votes, func(a, b *reply) int { return cmp.Compare(b.Remaining, a.Remaining) })
 	attempt, label := script.SplitLabel(votes[0].Label)
-	h.ID, h.Holder, h.Since, h.Remaining = id, label, time.UnixMicro(int64(attempt)), votes[g.quorum-1].Remaining
+	h.ID = id
+	h.Holder = label
+	h.Since = time.UnixMicro(int64(attempt))
+	h.Remaining = votes[g.quorum-1].Remaining // until fewer than a majority are left
 	h.Token, _ = mostCommon(votes, func(r *reply) uint64 { return r.Token })
 	return h, nil
 }
@@ -73,7 +84,8 @@ func (g *Group) isLost(ctx context.Context, s *server, key, id string) (bool, er
 	against := 0
 	_, err := g.inspect(ctx, key, func(states []*reply) bool {
 		against = len(filter(states, func(r *reply) bool { return r.ID != id }))
-		return max(against, len(states)-against) >= g.quorum
+		inFavor := len(states) - against
+		return against >= g.quorum || inFavor >= g.quorum
 	})
 	return against >= g.quorum, err
 }
@@ -82,7 +94,8 @@ func (g *Group) isLost(ctx context.Context, s *server, key, id string) (bool, er
 func (g *Group) Break(ctx context.Context, held locker.Holding) error {
 	id, count := "", 0
 	_, err := g.inspect(ctx, held.Key, func(states []*reply) bool {
-		id, count = mostCommon(filter(states, func(r *reply) bool { return r.Token == held.Token }), (*reply).holder)
+		withToken := filter(states, func(r *reply) bool { return r.Token == held.Token })
+		id, count = mostCommon(withToken, (*reply).holder)
 		return count >= g.quorum
 	})
 	if err != nil || id == "" {
@@ -93,7 +106,8 @@ func (g *Group) Break(ctx context.Context, held locker.Holding) error {
 	for r := range rd.replies(ctx) {
 		replied++
 		if r.Status == script.OK || r.Stray {
-			if broken++; broken == g.quorum {
+			broken++
+			if broken == g.quorum {
 				rd.decided()
 			}
 		}

@@ -16,15 +16,20 @@ func (c *Claim) Extend(ctx context.Context, lease locker.Lease) (time.Time, erro
 	if err := g.checkTTL(lease.TTL); err != nil {
 		return time.Time{}, err
 	}
-	vote.Key, vote.ID, vote.TTL = lease.Key, lease.ID, lease.TTL
+	vote.Key = lease.Key
+	vote.ID = lease.ID
+	vote.TTL = lease.TTL
 	rd := g.broadcast(ctx, g.Store.ExtendVote(vote))
 	extended := 0
 	var missing []*reply
 	for r := range rd.replies(ctx) {
-		if r.Status != script.OK {
+		if r.Status == script.OK {
+			extended++
+			if extended == g.quorum {
+				rd.decided()
+			}
+		} else {
 			missing = append(missing, r)
-		} else if extended++; extended == g.quorum {
-			rd.decided()
 		}
 		if len(missing) == g.quorum {
 			g.unwatch(lease.ID)
@@ -45,7 +50,7 @@ func (c *Claim) repair(vote script.Vote, token uint64, start time.Time, missing 
 		return
 	}
 	for _, r := range missing {
-		began := r.Now.Add(-time.Since(start))
+		began := r.Now.Add(-time.Since(start)) // no later than start, by that server's clock
 		vote.ServeBy = began.Add(serveWithin)
 		c.group.post(r.from, c.group.Store.Repair(vote, token, began.Add(vote.TTL)))
 	}
@@ -80,10 +85,10 @@ func (g *Group) release(ctx context.Context, lease locker.Lease, kind script.Rel
 		} else {
 			lost++
 		}
-		switch g.quorum {
-		case freed:
+		switch {
+		case freed == g.quorum:
 			return nil
-		case lost:
+		case lost == g.quorum:
 			return locker.ErrLost
 		}
 	}

@@ -26,6 +26,9 @@ import (
 	"github.com/locker/locker/redisbackend/internal/transport"
 )
 
+// minQuarantine catches a mistaken unit, which would let a server vote again right after a restart.
+const minQuarantine = time.Second
+
 // Options are the settings of a Group.
 type Options struct {
 	Store      *script.Store
@@ -63,8 +66,9 @@ type reading struct {
 
 // New returns a Group whose background work ends when gate closes. It connects on demand.
 func New(gate *backend.Gate, configs []transport.Config, opts Options) (*Group, error) {
-	if opts.Quarantine < time.Second {
-		return nil, fmt.Errorf("quarantine %v is too short: it must be at least 1s and exceed every TTL", opts.Quarantine)
+	if opts.Quarantine < minQuarantine {
+		return nil, fmt.Errorf("quarantine %v is too short: it must be at least %v and exceed every TTL",
+			opts.Quarantine, minQuarantine)
 	}
 	if err := checkServers(configs); err != nil {
 		return nil, err
@@ -130,7 +134,8 @@ func (g *Group) timeAt(s *server) (_ script.Time, known bool) {
 	if r == nil {
 		return 0, false
 	}
-	return r.server.Add(g.clock.Now().Since(r.local.Mono, r.local)), true
+	elapsed := g.clock.Now().Since(r.local.Mono, r.local)
+	return r.server.Add(elapsed), true
 }
 
 // propose returns the median of the servers' clocks, or more if that was proposed before.
@@ -146,7 +151,8 @@ func (g *Group) propose() script.Time {
 	defer g.mu.Unlock()
 	g.proposed++
 	if len(times) > 0 {
-		g.proposed = max(g.proposed, times[(len(times)-1)/2])
+		median := times[(len(times)-1)/2]
+		g.proposed = max(g.proposed, median)
 	}
 	return g.proposed
 }

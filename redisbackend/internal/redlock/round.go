@@ -37,11 +37,11 @@ type round struct {
 	sending context.Context // calls that are still queued are dropped when it ends
 	abandon func()          // ends sending
 	inbox   chan *reply
-	pending int
+	pending int           // calls whose results have not been read
 	awaited int           // replies until the timer starts
 	wait    time.Duration // for the remaining replies
-	timer   *time.Timer
-	failed  []*reply
+	timer   *time.Timer   // ends the round; nil while replies are awaited without a limit
+	failed  []*reply      // the results with an error, which replies does not yield
 }
 
 // newRound returns a round whose calls go out even if other servers decide it first, but not if the
@@ -96,7 +96,11 @@ func (rd *round) send(call script.Call, r *reply) {
 // time, or ctx ends.
 func (rd *round) replies(ctx context.Context) iter.Seq[*reply] {
 	return func(yield func(*reply) bool) {
-		for r := rd.next(ctx); r != nil; r = rd.next(ctx) {
+		for {
+			r := rd.next(ctx)
+			if r == nil {
+				return
+			}
 			rd.pending--
 			rd.awaited--
 			if r.Err != nil {
@@ -108,6 +112,7 @@ func (rd *round) replies(ctx context.Context) iter.Seq[*reply] {
 	}
 }
 
+// next returns the next result, or nil if the round is over.
 func (rd *round) next(ctx context.Context) *reply {
 	if len(rd.inbox) > 0 {
 		return <-rd.inbox
@@ -116,7 +121,8 @@ func (rd *round) next(ctx context.Context) *reply {
 		return nil
 	}
 	if rd.timer == nil && rd.awaited <= 0 {
-		rd.timer = time.NewTimer(max(rd.wait, time.Since(rd.began)))
+		majorityTook := time.Since(rd.began)
+		rd.timer = time.NewTimer(max(rd.wait, majorityTook))
 	}
 	var late <-chan time.Time
 	if rd.timer != nil {

@@ -38,7 +38,11 @@ func MayHavePinned(info transport.Info, redlock bool) bool {
 			permanent += keys - expiring
 		}
 	}
-	return !known || permanent > 1 || permanent == 1 && !redlock
+	markers := 0
+	if redlock {
+		markers = 1
+	}
+	return !known || permanent > markers
 }
 
 // MayHavePinned reports whether any server may have pinned locks.

@@ -100,12 +100,14 @@ func (e Examiner) examine(ctx context.Context, n *transport.Node) (Server, error
 			required = append(required, pipe.Do(ctx, "wait", 0, 1))
 		}
 		identities := e.identify(ctx, pipe)
-		if _, err := pipe.Exec(ctx); ping.Err() != nil || err != nil && !transport.IsReply(err) {
+		_, err := pipe.Exec(ctx)
+		connectionFailed := err != nil && !transport.IsReply(err)
+		if ping.Err() != nil || connectionFailed {
 			return Server{}, err
 		}
 		s := Server{addr: n.Addr, info: transport.Info(info.Val()), refused: make(map[string]bool)}
 		s.unsharded = !slices.ContainsFunc(identities, func(id *redis.Cmd) bool { return id.Val() != s.info.Field("run_id") })
-		err := cmp.Or(e.checkRole(s.info), s.checkCommands(required))
+		err = cmp.Or(e.checkRole(s.info), s.checkCommands(required))
 		if err == nil && e.Thorough {
 			s.fsync = client.ConfigGet(ctx, "appendfsync").Val()["appendfsync"]
 			s.refused["SCAN"] = transport.IsReply(client.Scan(ctx, 0, "", 1).Err())
@@ -132,7 +134,9 @@ func (e Examiner) identify(ctx context.Context, pipe redis.Pipeliner) (ids []*re
 func (e Examiner) checkRole(info transport.Info) error {
 	var major, minor int
 	version := info.Field("redis_version")
-	if _, err := fmt.Sscanf(version, "%d.%d", &major, &minor); err == nil && (major < 6 || major == 6 && minor < 2) {
+	_, parseErr := fmt.Sscanf(version, "%d.%d", &major, &minor)
+	tooOld := slices.Compare([]int{major, minor}, []int{6, 2}) < 0
+	if parseErr == nil && tooOld {
 		return fmt.Errorf("the server is Redis %s, and 6.2 or later is required", version)
 	}
 	if cmp.Or(info.Field("redis_mode"), info.Field("server_mode")) == "sentinel" {
@@ -162,8 +166,8 @@ func (s *Server) checkCommands(cmds []*redis.Cmd) error {
 		}
 	}
 	failures, _ := cmds[0].StringSlice()
-	for ; len(failures) >= 2; failures = failures[2:] {
-		switch command, message := failures[0], failures[1]; {
+	for i := 0; i+1 < len(failures); i += 2 {
+		switch command, message := failures[i], failures[i+1]; {
 		case !transport.IsRefusal(message):
 		case command == "PUBLISH":
 			s.refused[command] = true

@@ -44,7 +44,8 @@ func (c Call) Declare(id string) Call {
 
 // withReaders returns the call with a script that includes readers.lua, and the key that it needs.
 func (c Call) withReaders(script Script) Call {
-	c.Script, c.Keys = script, append(slices.Clip(c.Keys), c.Keys[0]+ReadersSuffix)
+	c.Script = script
+	c.Keys = append(slices.Clip(c.Keys), c.Keys[0]+ReadersSuffix)
 	return c
 }
 
@@ -69,7 +70,8 @@ func (c Call) Joins(other Call) bool {
 	_, sha := c.Script()
 	_, otherSHA := other.Script()
 	alike := sha == otherSHA && len(c.Keys) == len(other.Keys)
-	return alike && !c.alone && !other.alone && c.store.grouped.Load()
+	eitherAlone := c.alone || other.alone
+	return alike && !eitherAlone && c.store.grouped.Load()
 }
 
 // Command returns the command for calls that join each other, with the layout of calls.lua.

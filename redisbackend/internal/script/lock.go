@@ -47,21 +47,23 @@ func (s *Store) Acquire(req locker.Request, mode Mode) Call {
 
 // Lease returns the lease for a request that was sent at start and granted.
 func Lease(req locker.Request, token uint64, start time.Time) locker.Lease {
-	ttl := (req.TTL + time.Microsecond - 1).Truncate(time.Microsecond)
+	ttl := (req.TTL + time.Microsecond - 1).Truncate(time.Microsecond) // rounded up, as by micros
 	return locker.Lease{Key: req.Key, ID: req.ID, Holder: req.Holder, Token: token, TTL: ttl, Start: start}
 }
 
 // Extend renews a lease. It replies OK or Lost.
 func (s *Store) Extend(lease locker.Lease) Call {
 	c := s.call(extendScript, lease.Key, lease.ID, micros(lease.TTL)).StateOnly()
-	c.Durable, c.Priority = true, Renewal
+	c.Durable = true
+	c.Priority = Renewal
 	return c
 }
 
 // ExtendShared is like Extend for a reader.
 func (s *Store) ExtendShared(lease locker.Lease) Call {
 	c := s.call(nil, lease.Key, lease.ID, micros(lease.TTL)).withReaders(extendSharedScript)
-	c.Durable, c.Priority = true, Renewal
+	c.Durable = true
+	c.Priority = Renewal
 	return c
 }
 
@@ -70,7 +72,8 @@ func (s *Store) ExtendShared(lease locker.Lease) Call {
 func (s *Store) Transfer(from locker.Lease, to locker.Request) Call {
 	token := strconv.FormatUint(from.Token, 10)
 	c := s.call(transferScript, to.Key, to.ID, from.ID, token, micros(to.TTL), to.Holder).Declare(from.ID)
-	c.Durable, c.Priority = true, Release
+	c.Durable = true
+	c.Priority = Release
 	return c
 }
 
@@ -89,7 +92,8 @@ const (
 // It replies OK or Lost, and the same again if it is repeated.
 func (s *Store) Release(name, id string, kind ReleaseKind) Call {
 	c := s.call(releaseScript, name, id, string(kind))
-	if c.Priority = Release; kind == Withdraw {
+	c.Priority = Release
+	if kind == Withdraw {
 		c.Priority = CleanUp
 	}
 	return c
@@ -130,7 +134,8 @@ func (s *Store) ReclaimReaders(name string) Call {
 // IsAbandoned reports whether a stored state is that of a pinned lock whose lease has ended.
 func IsAbandoned(state string, now Time) bool {
 	fields := strings.SplitN(state, " ", 5) // token, ends, since, covers and the rest
-	if len(fields) < 5 || fields[3] != "0000000001" {
+	pinned := len(fields) == 5 && fields[3] == "0000000001"
+	if !pinned {
 		return false
 	}
 	ends, err := strconv.ParseInt(fields[1], 10, 64)

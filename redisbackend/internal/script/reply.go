@@ -55,14 +55,18 @@ func ParseReply(value any, i int) (Reply, error) {
 		case error:
 			return Reply{}, reply
 		case int64:
-			r.Status, r.Token = OK, uint64(reply)
+			r.Status = OK
+			r.Token = uint64(reply)
 		case string:
 			r.Status = Status(reply)
 		case []any:
-			r.Status, r.Token = Status(Field[string](reply, 0)), uint64(Field[int64](reply, 1))
+			r.Status = Status(Field[string](reply, 0))
+			r.Token = uint64(Field[int64](reply, 1))
 			r.Remaining = time.Duration(Field[int64](reply, 2)) * time.Microsecond
-			r.Position, r.Waiters = int(Field[int64](reply, 3)), int(Field[int64](reply, 4))
-			r.ID, r.Label = Field[string](reply, 5), Field[string](reply, 6)
+			r.Position = int(Field[int64](reply, 3))
+			r.Waiters = int(Field[int64](reply, 4))
+			r.ID = Field[string](reply, 5)
+			r.Label = Field[string](reply, 6)
 			r.Readers = int(Field[int64](reply, 7))
 		}
 	}
@@ -82,6 +86,8 @@ func Field[T string | int64](fields []any, i int) (value T) {
 
 // IsForeignKey reports whether a script failed because its key holds something other than a lock.
 func IsForeignKey(err error) bool {
-	return err != nil &&
-		(strings.Contains(err.Error(), "WRONGTYPE") || strings.Contains(err.Error(), "does not hold a lock"))
+	if err == nil {
+		return false
+	}
+	return strings.Contains(err.Error(), "WRONGTYPE") || strings.Contains(err.Error(), "does not hold a lock")
 }

@@ -21,7 +21,10 @@ type Store struct {
 
 // NewStore returns a Store with a channel of its own.
 func NewStore(prefix string, retention time.Duration) (*Store, error) {
-	invalid := func(r rune) bool { return r == '{' || r == '}' || unicode.IsSpace(r) || unicode.IsControl(r) }
+	invalid := func(r rune) bool {
+		brace := r == '{' || r == '}'
+		return brace || unicode.IsSpace(r) || unicode.IsControl(r)
+	}
 	if len(prefix) > 128 || strings.ContainsFunc(prefix, invalid) {
 		return nil, fmt.Errorf("invalid prefix %q: use at most 128 bytes, without spaces or braces", prefix)
 	}
@@ -76,11 +79,18 @@ func (s *Store) Name(key string) (name string, ok bool) {
 // call builds a call that declares the keys of a lock, as calls.lua lists them.
 func (s *Store) call(script Script, name, id string, args ...string) Call {
 	state := s.StateKey(name)
-	rest := state + ":order" + state + ":seen" + state + tombstoneInfix + id // one allocation
-	seen := len(state) + len(":order")
-	tombstone := seen + len(state) + len(":seen")
-	all := append(make([]string, 0, 5+len(args)), state, rest[:seen], rest[seen:tombstone], rest[tombstone:], id)
-	return Call{Script: script, Keys: all[:4:4], Priority: Normal, store: s, args: append(all[4:], args...)}
+	// The other three keys are parts of one string, which saves two allocations.
+	joined := state + ":order" + state + ":seen" + state + tombstoneInfix + id
+	orderEnd := len(state) + len(":order")
+	seenEnd := orderEnd + len(state) + len(":seen")
+	order, seen, tombstone := joined[:orderEnd], joined[orderEnd:seenEnd], joined[seenEnd:]
+
+	// The keys and the arguments share one array. The keys' capacity ends where the arguments begin.
+	const keyCount = 4
+	all := make([]string, 0, keyCount+1+len(args))
+	all = append(all, state, order, seen, tombstone, id)
+	all = append(all, args...)
+	return Call{Script: script, Keys: all[:keyCount:keyCount], Priority: Normal, store: s, args: all[keyCount:]}
 }
 
 // micros formats d in microseconds, rounded up.

@@ -43,7 +43,8 @@ func unwrap(client redis.UniversalClient) redis.UniversalClient {
 		return client
 	}
 	for _, field := range reflect.VisibleFields(value.Type()) {
-		if field.Anonymous && field.IsExported() && field.Type.Implements(reflect.TypeFor[redis.UniversalClient]()) {
+		isClient := field.Type.Implements(reflect.TypeFor[redis.UniversalClient]())
+		if isClient && field.Anonymous && field.IsExported() {
 			embedded, err := value.FieldByIndexErr(field.Index)
 			if err != nil {
 				return nil
@@ -67,11 +68,14 @@ func findMover(client reflect.Value, depth int) reflect.Type {
 		return nil
 	}
 	t := value.Type()
+	isClient := reflect.PointerTo(t).Implements(reflect.TypeFor[redis.UniversalClient]())
+	keepsKeys := t == reflect.TypeFor[redis.Client]() || t == reflect.TypeFor[redis.ClusterClient]()
+	fromGoRedis := t.PkgPath() == reflect.TypeFor[redis.Client]().PkgPath()
+	onlyWraps := t == reflect.TypeFor[redis.AutoPipeliner]()
 	switch {
-	case !reflect.PointerTo(t).Implements(reflect.TypeFor[redis.UniversalClient]()),
-		t == reflect.TypeFor[redis.Client](), t == reflect.TypeFor[redis.ClusterClient]():
+	case !isClient, keepsKeys:
 		return nil
-	case t.PkgPath() == reflect.TypeFor[redis.Client]().PkgPath() && t != reflect.TypeFor[redis.AutoPipeliner]():
+	case fromGoRedis && !onlyWraps:
 		return client.Type()
 	}
 	for field, inner := range value.Fields() {

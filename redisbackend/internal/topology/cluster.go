@@ -114,7 +114,8 @@ func (c *cluster) Do(ctx context.Context, calls ...script.Call) []transport.Resu
 			res := h.request.Wait()
 			res.Stray = res.Stray || results[h.index].Stray
 			if c.redirect(&h, res.Err) {
-				redirected, res.Err = append(redirected, h), errRedirects
+				redirected = append(redirected, h)
+				res.Err = errRedirects // the result if it has no hops left
 			} else {
 				c.refresh.check(h.node, res)
 			}
@@ -132,9 +133,11 @@ func (c *cluster) redirect(h *hop, err error) bool {
 		// Redis 6.2 replies ASK if any key is missing, even while it has the state.
 		h.call = h.call.StateOnly()
 	} else if addr, ok := redis.IsAskError(err); ok {
-		h.node, h.call.Asking = c.node(nodeAddr(addr, h.node.Addr)), true
+		h.node = c.node(nodeAddr(addr, h.node.Addr))
+		h.call.Asking = true
 	} else if addr, ok := redis.IsMovedError(err); ok {
-		h.node, h.call.Asking = c.node(nodeAddr(addr, h.node.Addr)), false
+		h.node = c.node(nodeAddr(addr, h.node.Addr))
+		h.call.Asking = false
 		c.refresh.request()
 	} else {
 		return false

@@ -87,14 +87,14 @@ func (c *cluster) discover(ctx context.Context, known *layout) (*layout, error) 
 func choose(known *layout, found []*layout, seeds int) (*layout, error) {
 	group := largestGroup(found)
 	best := newest(group)
+	firstLayout := len(known.slots) == 0
+	rebuilt := !best.sameCluster(known) && len(group) > seeds/2
+	unanimous := seeds > 1 && len(group) == seeds
+	restored := unanimous && !best.down // with lower epochs
 	switch {
 	case len(group) <= len(found)/2:
 		return nil, errors.New("the given servers belong to different clusters")
-	case len(known.slots) == 0, best.succeeds(known):
-		return best, nil
-	case !best.sameCluster(known) && len(group) > seeds/2: // the cluster was rebuilt
-		return best, nil
-	case seeds > 1 && len(group) == seeds && !best.down: // it was restored with lower epochs
+	case firstLayout, best.succeeds(known), rebuilt, restored:
 		return best, nil
 	}
 	return nil, backend.Unavailable(errors.New("no reachable server has the cluster's current slots"))
@@ -114,7 +114,8 @@ func largestGroup(found []*layout) (largest []*layout) {
 func newest(found []*layout) *layout {
 	best := found[0]
 	for _, l := range found {
-		if l.epoch > best.epoch || l.epoch == best.epoch && best.down {
+		winsTie := l.epoch == best.epoch && best.down
+		if l.epoch > best.epoch || winsTie {
 			best = l
 		}
 	}

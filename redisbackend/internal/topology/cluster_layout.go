@@ -31,16 +31,20 @@ func newLayout(slots []redis.ClusterSlot) (*layout, error) {
 	for _, slot := range slots {
 		for i, node := range slot.Nodes {
 			if i == 0 {
-				l.slots, l.primaries = append(l.slots, slot), append(l.primaries, node.Addr)
+				l.slots = append(l.slots, slot)
+				l.primaries = append(l.primaries, node.Addr)
 			}
-			l.addrs, l.ids = append(l.addrs, node.Addr), append(l.ids, node.ID)
+			l.addrs = append(l.addrs, node.Addr)
+			l.ids = append(l.ids, node.ID)
 		}
 	}
 	if len(l.slots) == 0 {
 		return nil, backend.Unavailable(errors.New("the cluster is down: no slots are assigned"))
 	}
 	slices.SortFunc(l.slots, func(a, b redis.ClusterSlot) int { return cmp.Compare(a.Start, b.Start) })
-	l.primaries, l.addrs, l.ids = unique(l.primaries), unique(l.addrs), unique(l.ids)
+	l.primaries = unique(l.primaries)
+	l.addrs = unique(l.addrs)
+	l.ids = unique(l.ids)
 	return l, nil
 }
 
@@ -111,7 +115,9 @@ func Slot(key string) int {
 	for _, b := range []byte(tag) {
 		crc ^= uint16(b) << 8
 		for range 8 {
-			crc = crc<<1 ^ 0x1021*(crc>>15)
+			const polynomial = 0x1021
+			topBit := crc >> 15
+			crc = (crc << 1) ^ (polynomial * topBit)
 		}
 	}
 	return int(crc % slotCount)

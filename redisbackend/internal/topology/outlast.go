@@ -2,9 +2,8 @@ package topology
 
 import (
 	"context"
-	"errors"
 
-	"github.com/locker/locker"
+	"github.com/locker/locker/internal/pace"
 	"github.com/locker/locker/redisbackend/internal/transport"
 )
 
@@ -18,8 +17,11 @@ func Outlast(ctx context.Context, r Router, call func() error) error {
 	defer cancel()
 	for {
 		err := call()
-		failover := errors.Is(err, locker.ErrUnavailable) && !errors.Is(err, transport.ErrReplicas) && !transport.IsFull(err)
-		if !failover || !transport.Sleep(ctx, transport.Jitter(2*minRefresh)) {
+		if !transport.FailoverMayHelp(err) {
+			return err
+		}
+		// Repeating any sooner would not find a newer layout.
+		if !pace.Sleep(ctx, pace.Between(minRefresh, 2*minRefresh)) {
 			return err
 		}
 	}

@@ -16,10 +16,15 @@ import (
 
 	"github.com/locker/locker"
 	"github.com/locker/locker/internal/backend"
+	"github.com/locker/locker/internal/pace"
 	"github.com/locker/locker/redisbackend/internal/notify"
 	"github.com/locker/locker/redisbackend/internal/script"
 	"github.com/locker/locker/redisbackend/internal/transport"
 )
+
+// A Sentinel that does not reply is asked again after minFollowDelay to maxFollowDelay. The other
+// Sentinels usually announce the same failover meanwhile.
+const minFollowDelay, maxFollowDelay = 500 * time.Millisecond, time.Second
 
 // sentinel is a Router for the primary that Sentinels name.
 //
@@ -94,7 +99,10 @@ func (s *sentinel) follow(ctx context.Context, n *transport.Node) {
 		if err == nil {
 			s.adopt(view, view.epoch)
 		}
-		if !errors.Is(err, locker.ErrUnavailable) || !transport.Sleep(ctx, transport.Jitter(time.Second)) {
+		if !errors.Is(err, locker.ErrUnavailable) {
+			return
+		}
+		if !pace.Sleep(ctx, pace.Between(minFollowDelay, maxFollowDelay)) {
 			return
 		}
 	}

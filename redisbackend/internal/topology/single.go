@@ -27,6 +27,10 @@ func (s Single) Failover() Failover { return Failover{Automatic: s.Addr == Failo
 // FailoverAddr is the address that go-redis reports for a client from NewFailoverClient.
 const FailoverAddr = "FailoverClient"
 
+// failoverConnLifetime limits how long a reserve connection can stay with a former primary. go-redis
+// closes only its own connections after a failover.
+const failoverConnLifetime = time.Second
+
 // shared is a Router on the application's client. The application may exhaust that client's pool,
 // so renewals and releases have reserve connections.
 type shared struct {
@@ -38,19 +42,27 @@ type shared struct {
 func newShared(client redis.UniversalClient, pool *redis.Client, replicas int) shared {
 	cfg := transport.Config{Redis: *pool.Options(), Replicas: replicas}
 	borrowed := transport.Borrow(client, cfg)
-	cfg.Redis.PoolSize, cfg.Redis.MaxActiveConns, cfg.Redis.Limiter = transport.PoolSize, 0, nil
-	if cfg.Redis.Addr == FailoverAddr { // go-redis closes only its own connections to an old primary
-		cfg.Redis.ConnMaxLifetime, cfg.Redis.ConnMaxLifetimeJitter = time.Second, 0
+	// The application's limits do not apply to the reserve.
+	cfg.Redis.PoolSize = transport.PoolSize
+	cfg.Redis.MaxActiveConns = 0
+	cfg.Redis.Limiter = nil
+	if cfg.Redis.Addr == FailoverAddr {
+		cfg.Redis.ConnMaxLifetime = failoverConnLifetime
+		cfg.Redis.ConnMaxLifetimeJitter = 0
 	}
 	return shared{Single{borrowed}, pool, transport.Dial(cfg)}
 }
 
 func (s shared) Do(ctx context.Context, calls ...script.Call) []transport.Result {
-	if calls[0].Priority <= script.Release && (s.Hung() || s.exhausted()) {
+	urgent := calls[0].Priority <= script.Release // a renewal or a release
+	if urgent && s.blocked() {
 		return s.reserve.Do(ctx, calls...)
 	}
 	return s.Node.Do(ctx, calls...)
 }
+
+// blocked reports whether the application's client would delay a call.
+func (s shared) blocked() bool { return s.Hung() || s.exhausted() }
 
 // exhausted reports whether a command would have to wait for a connection.
 func (s shared) exhausted() bool {

@@ -9,6 +9,7 @@ import (
 
 	"github.com/locker/locker"
 	"github.com/locker/locker/internal/backend"
+	"github.com/locker/locker/internal/pace"
 	"github.com/locker/locker/redisbackend/internal/notify"
 	"github.com/locker/locker/redisbackend/internal/script"
 	"github.com/locker/locker/redisbackend/internal/transport"
@@ -36,7 +37,9 @@ type Failover struct {
 }
 
 const (
-	minRefresh = 100 * time.Millisecond // between two reloads of a topology
+	// minRefresh is the least time between two reloads of a topology, however many calls fail.
+	minRefresh = 100 * time.Millisecond
+	// maxRefresh is the most. It bounds how long a change that fails no call goes unnoticed.
 	maxRefresh = 10 * time.Second
 )
 
@@ -54,7 +57,7 @@ func (r refresher) start(gate *backend.Gate, reload func(context.Context) error)
 	gate.Go(func(ctx context.Context) {
 		ticker := time.NewTicker(maxRefresh)
 		defer ticker.Stop()
-		for transport.Sleep(ctx, minRefresh) {
+		for pace.Sleep(ctx, minRefresh) {
 			select {
 			case <-r:
 			case <-ticker.C:
@@ -68,7 +71,10 @@ func (r refresher) start(gate *backend.Gate, reload func(context.Context) error)
 
 // check requests a reload if a result suggests that n has failed.
 func (r refresher) check(n *transport.Node, res transport.Result) {
-	if res.Err != nil && !transport.IsFull(res.Err) && (errors.Is(res.Err, locker.ErrUnavailable) || n.Hung()) {
+	if res.Err == nil || transport.IsFull(res.Err) {
+		return
+	}
+	if errors.Is(res.Err, locker.ErrUnavailable) || n.Hung() {
 		r.request()
 	}
 }

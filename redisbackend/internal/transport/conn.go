@@ -73,12 +73,26 @@ func (n *Node) handshake(ctx context.Context) (link, error) {
 // features that share state between clients.
 func (n *Node) dial(ctx context.Context) (*conn, *redis.Client, error) {
 	opts := n.cfg.Redis
-	opts.PoolSize, opts.MinIdleConns, opts.PipelinePoolSize = 1, 0, -1
-	opts.MaxRetries, opts.DialerRetries = -1, 1
-	opts.ContextTimeoutEnabled, opts.ReadTimeout, opts.WriteTimeout = true, -1, -1
-	opts.Protocol, opts.DisableIdentity, opts.PushNotificationProcessor = 2, true, nil
+	// One socket.
+	opts.PoolSize = 1
+	opts.MinIdleConns = 0
+	opts.PipelinePoolSize = -1
+
+	// No retries, and no timeout but the context's.
+	opts.MaxRetries = -1
+	opts.DialerRetries = 1
+	opts.ContextTimeoutEnabled = true
+	opts.ReadTimeout = -1
+	opts.WriteTimeout = -1
+
+	// Plain RESP2, without notifications or caching.
+	opts.Protocol = 2
+	opts.DisableIdentity = true
+	opts.PushNotificationProcessor = nil
 	opts.MaintNotificationsConfig = &maintnotifications.Config{Mode: maintnotifications.ModeDisabled}
-	opts.ClientSideCache, opts.ClientSideCacheConfig = nil, nil
+	opts.ClientSideCache = nil
+	opts.ClientSideCacheConfig = nil
+
 	newClient := n.cfg.NewClient
 	if newClient == nil {
 		newClient = redis.NewClient
@@ -88,7 +102,8 @@ func (n *Node) dial(ctx context.Context) (*conn, *redis.Client, error) {
 	socket, err := dialSocket(ctx, client.Options()) // NewClient may have changed the address or added TLS
 	if err != nil {
 		_ = client.Close() // it has no connection
-		if err = n.explain(err); !isTLSFailure(err) {
+		err = n.explain(err)
+		if !isTLSFailure(err) {
 			err = backend.Unavailable(err)
 		}
 		return nil, nil, err
@@ -99,8 +114,9 @@ func (n *Node) dial(ctx context.Context) (*conn, *redis.Client, error) {
 		_, _ = socket.Close(), client.Close() // whichever comes second fails
 	}}
 	client.AddHook(dialHook(func(context.Context, string, string) (net.Conn, error) {
-		if c.dials.Add(1) > 1 {
-			_ = socket.Close()
+		dials := c.dials.Add(1)
+		if dials > 1 {
+			_ = socket.Close() // so that the command fails unsent; see spent
 		}
 		return socket, nil
 	}))
@@ -142,7 +158,8 @@ func (n *Node) Subscribe(ctx context.Context, channel string) (_ Subscription, e
 	defer cancel()
 	c := &conn{client: n.borrowed}
 	if n.borrowed == nil {
-		if c, _, err = n.dial(ctx); err != nil {
+		c, _, err = n.dial(ctx)
+		if err != nil {
 			return Subscription{}, err
 		}
 	}
@@ -165,6 +182,7 @@ func (n *Node) limit(ctx context.Context, timeout time.Duration) (context.Contex
 	}
 }
 
+// explain is [Explain] for an error on one of n's connections.
 func (n *Node) explain(err error) error {
 	switch {
 	case err == nil:

@@ -76,10 +76,12 @@ func isTimeout(err error) bool {
 // isBroken reports whether an established connection was closed or reset.
 func isBroken(err error) bool {
 	if op, ok := errors.AsType[*net.OpError](err); ok {
-		return (op.Op == "read" || op.Op == "write") && !op.Timeout()
+		established := op.Op == "read" || op.Op == "write"
+		return established && !op.Timeout()
 	}
-	return errors.Is(err, io.EOF) || errors.Is(err, io.ErrUnexpectedEOF) || errors.Is(err, net.ErrClosed) ||
-		errors.Is(err, syscall.ECONNRESET) || errors.Is(err, syscall.EPIPE)
+	closed := errors.Is(err, io.EOF) || errors.Is(err, io.ErrUnexpectedEOF) || errors.Is(err, net.ErrClosed)
+	reset := errors.Is(err, syscall.ECONNRESET) || errors.Is(err, syscall.EPIPE)
+	return closed || reset
 }
 
 // isStale reports whether err may only mean that the connection is out of date: it was closed, or
@@ -112,6 +114,15 @@ func isPoolFull(err error) bool {
 // failover, that does not end by itself within seconds.
 func IsFull(err error) bool { return HasCode(err, "OOM ", "MISCONF") }
 
+// FailoverMayHelp reports whether err is an outage that ends when a replica takes over.
+func FailoverMayHelp(err error) bool {
+	if !errors.Is(err, locker.ErrUnavailable) {
+		return false
+	}
+	primaryIsUp := errors.Is(err, ErrReplicas) || IsFull(err)
+	return !primaryIsUp
+}
+
 // isBusy reports whether err is the reply of a server that cannot run a script for now.
 func isBusy(err error) bool {
 	return IsFull(err) || redis.IsMaxClientsError(err) ||
@@ -128,13 +139,15 @@ func isDefinite(err error) bool {
 		HasCode(err, "NOSCRIPT", "MOVED ", "ASK ", "CROSSSLOT", "NOAUTH", "WRONGPASS", "NOPERM")
 }
 
+// isTemporary reports whether err should match locker.ErrUnavailable.
 func isTemporary(err error) bool {
 	if _, network := errors.AsType[net.Error](err); network || isBroken(err) {
 		return !isTLSFailure(err)
 	}
-	return isPoolFull(err) || isBusy(err) || HasCode(err, "UNBLOCKED") ||
+	topologyChanging := HasCode(err, "UNBLOCKED") ||
 		containsAny(err.Error(), "non local key", "cluster is down", "sentinels specified",
 			"hash slot is migrating", "WAIT cannot be used with replica")
+	return isPoolFull(err) || isBusy(err) || topologyChanging
 }
 
 var hints = []struct{ sign, hint string }{

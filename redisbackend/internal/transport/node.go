@@ -8,7 +8,6 @@
 package transport
 
 import (
-	"cmp"
 	"context"
 	"time"
 
@@ -23,8 +22,11 @@ const (
 	Timeout = 5 * time.Second
 	// PoolSize is the default limit of connections.
 	PoolSize = 20
-	// slowReply is how long a server may be silent before it counts as not responding.
+	// slowReply is how long to wait for a reply that is not essential, as in Close or a Survey. A
+	// call that reaches its deadline after so long without a reply also reports ErrTimeout.
 	slowReply = 500 * time.Millisecond
+	// handshakeTime is what connecting may take beyond the dial timeout, for the login and the check.
+	handshakeTime = time.Second
 )
 
 // Config describes the connections that a Node makes.
@@ -39,7 +41,8 @@ type Config struct {
 
 // At returns the configuration for another address.
 func (c Config) At(addr string) Config {
-	c.Redis.Addr, c.Redis.NodeAddress = addr, ""
+	c.Redis.Addr = addr
+	c.Redis.NodeAddress = ""
 	return c
 }
 
@@ -56,15 +59,20 @@ type Node struct {
 
 // Dial returns a Node with its own connections, which it makes on demand.
 func Dial(cfg Config) *Node {
-	cfg.Redis.DialTimeout = cmp.Or(max(cfg.Redis.DialTimeout, 0), Timeout)
-	cfg.Redis.PoolSize = min(cmp.Or(max(cfg.Redis.PoolSize, 0), PoolSize), PoolSize)
+	if cfg.Redis.DialTimeout <= 0 {
+		cfg.Redis.DialTimeout = Timeout
+	}
+	if cfg.Redis.PoolSize <= 0 || cfg.Redis.PoolSize > PoolSize {
+		cfg.Redis.PoolSize = PoolSize
+	}
 	return newNode(nil, cfg)
 }
 
 // Borrow returns a Node that uses the application's client, which cfg describes. It leaves the
 // application at least one connection, unless the pool has only one.
 func Borrow(client redis.UniversalClient, cfg Config) *Node {
-	cfg.Redis.PoolSize = max(1, min(cfg.Redis.PoolSize-1, width))
+	spare := max(1, cfg.Redis.PoolSize-1)
+	cfg.Redis.PoolSize = min(spare, width)
 	return newNode(client, cfg)
 }
 
@@ -72,7 +80,8 @@ func newNode(borrowed redis.UniversalClient, cfg Config) *Node {
 	n := &Node{Addr: cfg.Redis.Addr, cfg: cfg, borrowed: borrowed, gate: backend.NewGate()}
 	n.queue = newBatcher(n.gate, n.connect, cfg.Redis.PoolSize, n.connectTimeout())
 	if borrowed != nil {
-		n.queue.borrowed, n.pool = true, &borrowedPool{node: n}
+		n.queue.borrowed = true
+		n.pool = &borrowedPool{node: n}
 	}
 	if cfg.Ordered {
 		n.queue.gap = orderedGap
@@ -82,7 +91,7 @@ func newNode(borrowed redis.UniversalClient, cfg Config) *Node {
 
 // connectTimeout leaves time for the handshake after a slow dial.
 func (n *Node) connectTimeout() time.Duration {
-	return max(Timeout, n.cfg.Redis.DialTimeout+time.Second)
+	return max(Timeout, n.cfg.Redis.DialTimeout+handshakeTime)
 }
 
 // Result is the outcome of a call.
@@ -136,7 +145,7 @@ func Query[T any](ctx context.Context, n *Node, run func(context.Context, redis.
 	return value, nil
 }
 
-// Hung reports whether the server has left requests without any reply for over a second.
+// Hung reports whether the server has left requests without any reply for [pace.Silence].
 func (n *Node) Hung() bool {
 	n.queue.mu.Lock()
 	defer n.queue.mu.Unlock()

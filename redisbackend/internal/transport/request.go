@@ -23,14 +23,16 @@ type Request struct {
 	taken  bool      // by a batch, which then owns the fields below; guarded by queue.mu
 
 	result     Result
-	amendments int
+	amendments int  // how often the server has lacked something; see amend
 	withSource bool // the server does not have the script cached
 	grouped    bool // it last shared a script with other calls
 	setbacks
 }
 
+// finish delivers the result, with err as its error. It is called once.
 func (r *Request) finish(err error) {
-	if r.result.Err = err; r.notify != nil {
+	r.result.Err = err
+	if r.notify != nil {
 		r.notify(r.result)
 	} else {
 		close(r.done)

@@ -8,6 +8,7 @@ import (
 
 	"github.com/redis/go-redis/v9"
 
+	"github.com/locker/locker/internal/pace"
 	"github.com/locker/locker/redisbackend/internal/script"
 )
 
@@ -40,7 +41,7 @@ func (c *conn) send(batch []*Request) (again []*Request, usable bool) {
 	defer cancel()
 	if pool := c.node.pool; pool != nil {
 		// A caller with a short timeout tries again before this batch fails.
-		defer time.AfterFunc(hungAfter, pool.flushSoon).Stop()
+		defer time.AfterFunc(pace.Silence, pool.flushSoon).Stop()
 	}
 	if r := batch[0]; r.query != nil {
 		r.result.Err = r.query(ctx, c.client)
@@ -56,7 +57,8 @@ func (c *conn) send(batch []*Request) (again []*Request, usable bool) {
 		if err := r.result.Err; isStale(err) || isTimeout(err) {
 			usable = false
 		}
-		if r.amend() || c.repeats(r) {
+		sendAgain := r.amend() || c.repeats(r) // both update r
+		if sendAgain {
 			rejected = rejected || isPassing(r.result.Err)
 			again = append(again, r)
 		} else {
@@ -64,7 +66,7 @@ func (c *conn) send(batch []*Request) (again []*Request, usable bool) {
 		}
 	}
 	if rejected {
-		Sleep(ctx, rejectionPause)
+		pace.Sleep(ctx, rejectionPause)
 	}
 	return again, usable
 }
@@ -73,7 +75,8 @@ func (c *conn) send(batch []*Request) (again []*Request, usable bool) {
 func (r *Request) amend() bool {
 	switch err := r.result.Err; {
 	case r.result.Status == script.Undeclared:
-		r.call, r.result.Err = r.call.Declare(r.result.ID), ErrTimeout // if it has no sends left
+		r.call = r.call.Declare(r.result.ID)
+		r.result.Err = ErrTimeout // the result if it has no sends left
 	case err == nil:
 		return false
 	case HasCode(err, "NOSCRIPT"):
@@ -92,7 +95,8 @@ func (r *Request) amend() bool {
 // roundTrip sends the calls on one connection. WAIT follows on the same connection, because it
 // covers only that connection's writes.
 func (c *conn) roundTrip(ctx context.Context, batch []*Request) {
-	cmds, replicas := commands(ctx, batch), 0
+	cmds := commands(ctx, batch)
+	replicas := 0
 	pipe := c.client.Pipeline()
 	for _, cmd := range cmds {
 		if cmd.requests[0].call.Asking {
@@ -129,12 +133,17 @@ func (c *conn) roundTrip(ctx context.Context, batch []*Request) {
 			if err == nil {
 				res.Reply, res.Err = script.ParseReply(value, i)
 			}
-			if res.Err != nil && !c.spent() && !isDefinite(res.Err) {
+			mayHaveRun := res.Err != nil && !c.spent() && !isDefinite(res.Err)
+			needsReplicas := r.call.Durable && res.Status == script.OK
+			switch {
+			case mayHaveRun:
 				res.Stray = true
-			} else if waitErr != nil && r.call.Durable && res.Status == script.OK {
-				res.Err, res.Stray = waitErr, true
+			case needsReplicas && waitErr != nil:
+				res.Err = waitErr
+				res.Stray = true
 			}
-			r.result, r.grouped = res, len(cmd.requests) > 1
+			r.result = res
+			r.grouped = len(cmd.requests) > 1
 		}
 	}
 }
@@ -152,7 +161,8 @@ func commands(ctx context.Context, batch []*Request) (cmds []*command) {
 			calls = append(calls, &r.call)
 		}
 		cmd := redis.NewCmd(ctx, script.Command(calls, first.withSource)...)
-		cmds, batch = append(cmds, &command{cmd, batch[:len(calls)]}), batch[len(calls):]
+		cmds = append(cmds, &command{cmd, batch[:len(calls)]})
+		batch = batch[len(calls):]
 	}
 	return cmds
 }

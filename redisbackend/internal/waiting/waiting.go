@@ -1,7 +1,7 @@
 // Package waiting holds the polling loop of Acquire, for one server and for Redlock.
 //
-// It is the only part of the backend that retries after a failure, because a waiter must keep its
-// request ID to keep its place. The Client retries renewals and releases.
+// The loop retries through an outage, because a waiter must keep its request ID to keep its place.
+// Renewals and releases leave that to the Client.
 package waiting
 
 import (
@@ -9,10 +9,10 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"math/rand/v2"
 	"time"
 
 	"github.com/locker/locker"
+	"github.com/locker/locker/internal/pace"
 	"github.com/locker/locker/redisbackend/internal/script"
 	"github.com/locker/locker/redisbackend/internal/transport"
 )
@@ -23,19 +23,27 @@ const (
 	// FastPoll is the interval for a waiter that gets no wake-ups. It is well within script.Grace.
 	FastPoll = script.Grace / 2
 	// Fallback is the longest delay that a lost wake-up or a dead waiter causes.
-	Fallback = maxPoll + 2*script.Grace + 300*time.Millisecond
+	Fallback = maxPoll + 2*script.Grace + fallbackMargin
+	// fallbackMargin allows for the spread of the polls and for their round trips.
+	fallbackMargin = 300 * time.Millisecond
+	// spreadPerPlace widens the random part of a waiter's delay for each place in the queue, up to
+	// MaxSpreadPlaces. The waiters then do not all poll at the moment that a lease ends.
+	spreadPerPlace = 2 * time.Millisecond
+	// MaxSpreadPlaces is the position in the queue from which delays no longer grow.
+	MaxSpreadPlaces = 50
 
 	// pollTimeout bounds a poll, whose connection may be dead. It doubles after a failure, because
 	// the network may just be slow.
 	pollTimeout = 1500 * time.Millisecond
-	// retryDelay follows the first failure. It doubles up to maxPoll, so that a waiter sends a
-	// failing server no more requests than a healthy one.
-	retryDelay = 300 * time.Millisecond
 	// An Acquire survives an outage this long; see Loop.tolerance.
 	shortOutage, longOutage = 4500 * time.Millisecond, time.Minute
 	// gatherTime is how long a waiter that one server has woken waits for the others.
 	gatherTime = 5 * time.Millisecond
 )
+
+// retryBackoff spaces the polls that fail. It ends at maxPoll, so that a waiter sends a failing server
+// about as many requests as a healthy one.
+var retryBackoff = pace.Backoff{Min: 300 * time.Millisecond, Max: maxPoll}
 
 // ErrFinished is the error for a request that the server has already seen end.
 var ErrFinished = errors.New("the request was already released, withdrawn or expired: retry with a new ID")
@@ -51,11 +59,12 @@ type Outcome struct {
 // Delay returns the time until a waiter's next poll. No event announces the end of a lease, so the
 // waiter polls then.
 func Delay(remaining time.Duration, position int) time.Duration {
-	spread := rand.N(time.Duration(max(1, min(position, 50))) * 2 * time.Millisecond)
+	places := max(1, min(position, MaxSpreadPlaces))
+	spread := pace.Between(0, time.Duration(places)*spreadPerPlace)
 	if remaining == 0 { // the lock is free, and others are ahead
 		return script.Grace + spread
 	}
-	return min(minPoll+rand.N(maxPoll-minPoll), remaining+spread)
+	return min(pace.Between(minPoll, maxPoll), remaining+spread)
 }
 
 // Loop polls for one request.
@@ -68,24 +77,27 @@ type Loop struct {
 
 	refusal error // from the latest reply
 	failure error // of the latest poll
-	stray   bool
+	stray   bool  // a poll has had an unknown outcome
 }
 
 // Run polls until the lock is granted, ctx ends or the server fails.
 func (l *Loop) Run(ctx context.Context) (Outcome, error) {
 	lastReply := time.Now()
-	for timeout, retry := pollTimeout, retryDelay; ; {
+	timeout := pollTimeout
+	retries := 0 // since lastReply
+	for {
 		out, err := l.poll(ctx, timeout)
 		switch {
 		case err == nil && out.Refusal == nil:
 			return out, nil
-		case err == nil && l.Wake == nil && out.Stray: // callers do not withdraw after a plain ErrHeld
-			return out, fmt.Errorf("%w, and an earlier copy of the request may still arrive", out.Refusal)
 		case err == nil && l.Wake == nil:
-			return out, out.Refusal
+			return out, finalRefusal(out)
 		case err == nil:
-			l.refusal, l.failure, lastReply = out.Refusal, nil, time.Now()
-			timeout, retry = pollTimeout, retryDelay
+			l.refusal = out.Refusal
+			l.failure = nil
+			lastReply = time.Now()
+			timeout = pollTimeout
+			retries = 0
 		case transport.Ended(ctx) != nil && !errors.Is(err, locker.ErrUnavailable):
 			return out, l.interrupted(ctx)
 		default:
@@ -93,8 +105,11 @@ func (l *Loop) Run(ctx context.Context) (Outcome, error) {
 			if left <= 0 || ctx.Err() != nil {
 				return out, err
 			}
-			l.failure, out.Delay = err, min(transport.Jitter(retry), left)
-			timeout, retry = min(2*timeout, transport.Timeout, max(left, pollTimeout)), min(2*retry, maxPoll)
+			l.failure = err
+			backoff := retryBackoff.Delay(retries)
+			out.Delay = min(pace.Between(backoff/2, backoff), left)
+			timeout = nextTimeout(timeout, left)
+			retries++
 		}
 		if !l.pause(ctx, out.Delay) {
 			return out, l.interrupted(ctx)
@@ -102,6 +117,23 @@ func (l *Loop) Run(ctx context.Context) (Outcome, error) {
 	}
 }
 
+// finalRefusal returns the error for a request that was refused and does not wait.
+func finalRefusal(out Outcome) error {
+	if out.Stray { // callers do not withdraw after a plain ErrHeld
+		return fmt.Errorf("%w, and an earlier copy of the request may still arrive", out.Refusal)
+	}
+	return out.Refusal
+}
+
+// nextTimeout returns the timeout of the poll after one that has failed. It doubles, but not beyond
+// the transport's own, or the time that is left to tolerate the outage. The last poll still gets
+// pollTimeout.
+func nextTimeout(previous, left time.Duration) time.Duration {
+	limit := min(transport.Timeout, max(left, pollTimeout))
+	return min(2*previous, limit)
+}
+
+// poll calls Poll once, with a timeout of its own.
 func (l *Loop) poll(ctx context.Context, timeout time.Duration) (Outcome, error) {
 	mode := script.Wait
 	if l.Wake == nil {
@@ -109,13 +141,14 @@ func (l *Loop) poll(ctx context.Context, timeout time.Duration) (Outcome, error)
 	} else if l.refusal != nil {
 		mode = script.Poll
 	}
-	for len(l.Wake) > 0 {
+	for len(l.Wake) > 0 { // this poll sees whatever these wake-ups announce
 		<-l.Wake
 	}
 	bounded, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 	out, err := l.Poll(bounded, mode)
-	if errors.Is(err, context.DeadlineExceeded) && transport.Ended(ctx) == nil {
+	pollTimedOut := errors.Is(err, context.DeadlineExceeded) && transport.Ended(ctx) == nil
+	if pollTimedOut {
 		err = fmt.Errorf("%w of %v", transport.ErrTimeout, timeout)
 	}
 	l.stray = l.stray || out.Stray
@@ -127,15 +160,18 @@ func (l *Loop) poll(ctx context.Context, timeout time.Duration) (Outcome, error)
 func (l *Loop) tolerance(ctx context.Context, err error) time.Duration {
 	_, hasDeadline := ctx.Deadline()
 	queued := l.refusal != nil
-	failingOver := l.Failover && errors.Is(err, locker.ErrUnavailable) &&
-		!errors.Is(err, transport.ErrReplicas) && !transport.IsFull(err)
+	failingOver := l.Failover && transport.FailoverMayHelp(err)
 	recoverable := failingOver || errors.Is(err, transport.ErrTimeout)
 	switch {
 	case errors.Is(err, ErrFinished), errors.Is(err, locker.ErrClosed):
 		return 0
-	case queued && l.Failover, !queued && recoverable && hasDeadline:
+	case queued && l.Failover: // a waiter outlasts the failover
 		return longOutage
-	case queued, recoverable:
+	case queued:
+		return shortOutage
+	case recoverable && hasDeadline: // the caller has said how long to try
+		return longOutage
+	case recoverable:
 		return shortOutage
 	}
 	return 0
@@ -160,6 +196,7 @@ func (l *Loop) pause(ctx context.Context, delay time.Duration) bool {
 	return true
 }
 
+// interrupted returns the error for a wait that ctx or Closed has ended.
 func (l *Loop) interrupted(ctx context.Context) error {
 	if ctx.Err() == nil {
 		return locker.ErrClosed

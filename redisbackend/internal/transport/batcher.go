@@ -2,22 +2,24 @@ package transport
 
 import (
 	"context"
+	"math"
 	"runtime"
 	"slices"
 	"sync"
 	"time"
 
 	"github.com/locker/locker/internal/backend"
+	"github.com/locker/locker/internal/pace"
 	"github.com/locker/locker/redisbackend/internal/script"
 )
 
 const (
 	maxBatch = 512 // calls per batch, so that the server gets to serve other clients
 	width    = 8   // batches in flight while the server replies
-	// patience is how long the connections may make no progress before another one is tried.
-	patience = 250 * time.Millisecond
-	// hungAfter is how long they may all be silent before they count as dead.
-	hungAfter = time.Second
+	// stallTimeout is how long the connections may make no progress before another one is tried.
+	stallTimeout = 250 * time.Millisecond
+	// requeueGrace is the least time that a request which is sent again may wait for a connection.
+	requeueGrace = time.Second
 	// orderedGap is the time between overlapping batches with Config.Ordered.
 	orderedGap = 2 * time.Millisecond
 )
@@ -29,7 +31,42 @@ type link interface {
 	close()
 }
 
-// batcher groups the requests that wait for a connection. Its rules are:
+// batcherState says whether a batcher may start a worker for the requests in its queue.
+//
+//	              start, with an               start, with no
+//	              idle connection              idle connection
+//	stateStarting <-------------- stateReady ------------------> stateConnecting
+//	      |                         ^    ^                              |
+//	      +-------------------------+    +------------------------------+
+//	        the worker begins to serve     a request is added or requeued,
+//	                                       or a batch is sent
+//
+//	any of those three -- drain --> stateDraining
+//	any state          -- close --> stateClosed
+//
+// If the last worker ends in stateConnecting, the next one starts just as it would in stateReady.
+type batcherState uint8
+
+const (
+	// stateReady means that a queued request gets a new worker as soon as the batcher's rules allow.
+	stateReady batcherState = iota
+	// stateStarting means that a worker has an idle connection and is about to take a batch. No
+	// other worker starts, because that batch may empty the queue.
+	stateStarting
+	// stateConnecting means that a worker was started to open a connection, and that no demand has
+	// arisen since. The same requests do not open a second connection.
+	stateConnecting
+	// stateDraining means that queued and new requests fail, while those in flight may finish.
+	stateDraining
+	// stateClosed means that the gate is closed too, and no batch is sent any more.
+	stateClosed
+)
+
+// stopped reports whether the batcher accepts no more requests.
+func (s batcherState) stopped() bool { return s == stateDraining || s == stateClosed }
+
+// batcher groups the requests that wait for a connection. A worker is a goroutine that takes an idle
+// connection or opens one, sends batches on it while there are any, and ends. The rules are:
 //
 //   - A free connection takes up to maxBatch requests, by priority and then by age. It stays busy
 //     until the reply or Timeout, whether or not the callers still wait.
@@ -37,70 +74,92 @@ type link interface {
 //     ones would use up the connections, and leave most requests to wait for a whole round trip.
 //   - If no connection is free, a new request opens one, up to width connections.
 //   - Requests that these rules hold back, or that follow a failure to connect, get a connection when
-//     nothing has been sent or opened for patience. There are never more than limit connections.
+//     nothing has been sent or opened for stallTimeout. There are at most limit connections.
 //   - Requests stay in the queue until a connection is ready, so a server that hangs gets only
-//     handshakes. They leave it within patience of being abandoned or timing out.
-//   - If a connection fails, or all are silent for hungAfter, the idle ones are not trusted either.
+//     handshakes. They leave it within stallTimeout of being abandoned or timing out.
+//   - If a connection fails, or all are silent for pace.Silence, the idle ones are not trusted either.
 type batcher struct {
-	gate    *backend.Gate
+	gate    *backend.Gate // closed only under mu, along with stateClosed
 	connect func() (link, error)
-	limit   int
+	limit   int           // of connections
 	timeout time.Duration // for a request in the queue
 	gap     time.Duration // between batches that overlap
 	// borrowed means that connect sends nothing, so its success is no sign of life.
 	borrowed bool
+	drained  chan struct{} // closed when the last worker of a stopped batcher ends
 
-	mu         sync.Mutex
-	queues     [script.CleanUp + 1][]*Request
-	idle       []link
-	workers    int           // each has a connection or is opening one
-	inFlight   int           // requests
-	connecting int           // workers without a connection
-	starting   bool          // a worker with a connection is about to take a batch
-	wanted     bool          // a request has arrived since the last worker started
-	failed     bool          // the latest attempt to connect
-	progress   time.Time     // when a batch was last sent, or a worker started
-	waiting    time.Time     // since when a reply is awaited and none has come; zero if none is
-	drained    chan struct{} // made by drain, and closed when no worker is left
-	timer      *time.Timer
-	timerAt    time.Time // zero if the timer is stopped
+	mu     sync.Mutex
+	state  batcherState
+	queues [script.CleanUp + 1][]*Request // by priority, oldest first
+	idle   []link                         // connections without a worker, most recently used last
+
+	workers    int // each has a connection or is opening one
+	connecting int // the workers that are opening one
+	inFlight   int // requests that have been sent and await their replies
+
+	connectFailed bool      // the latest attempt to connect has failed
+	lastProgress  time.Time // when a batch was last sent, or a worker started
+	silentSince   time.Time // since when a reply is awaited and none has come; zero if none is
+
+	timer   *time.Timer // calls tick
+	timerAt time.Time   // when it fires; zero if it is stopped
 }
 
 func newBatcher(gate *backend.Gate, connect func() (link, error), limit int, timeout time.Duration) *batcher {
-	b := &batcher{gate: gate, connect: connect, limit: limit, timeout: timeout}
-	b.timer = time.AfterFunc(time.Hour, b.tick)
+	b := &batcher{gate: gate, connect: connect, limit: limit, timeout: timeout, drained: make(chan struct{})}
+	b.timer = time.AfterFunc(math.MaxInt64, b.tick) // a timer cannot be created stopped
 	b.timer.Stop()
 	return b
 }
 
+// add queues requests. Each is finished later, with its reply or an error.
 func (b *batcher) add(requests []Request) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	now := time.Now()
 	for i := range requests {
 		r := &requests[i]
-		r.queue, r.added, r.sendBy = b, now, now.Add(b.timeout)
+		r.queue = b
+		r.added = now
+		r.sendBy = now.Add(b.timeout)
 		b.queues[r.call.Priority] = append(b.queues[r.call.Priority], r)
 	}
-	b.wanted = true
+	b.noteDemand()
 	b.dispatch(now)
+}
+
+// noteDemand records that the queue may need another connection than the one being opened. The
+// caller holds mu.
+func (b *batcher) noteDemand() {
+	if b.state == stateConnecting {
+		b.state = stateReady
+	}
 }
 
 // dispatch starts a worker if the rules allow it, and keeps the timer set while requests wait. The
 // caller holds mu, as for all methods down to take.
 func (b *batcher) dispatch(now time.Time) {
-	if b.drained != nil || b.gate.Context().Err() != nil {
+	if b.state.stopped() {
 		b.drop(errClosed, everything)
-	}
-	if b.starting || b.queued() == 0 {
 		return
 	}
-	wait := b.delay(now)
-	if wait <= 0 {
-		b.start(now)
-		wait = patience
+	if b.state == stateStarting || b.queued() == 0 {
+		return
 	}
-	if at := now.Add(wait); !b.starting && (b.timerAt.IsZero() || at.Before(b.timerAt)) {
+	if wait := b.delay(now); wait > 0 {
+		b.tickWithin(now, wait)
+		return
+	}
+	b.start(now)
+	if b.state == stateConnecting { // the requests stay in the queue meanwhile
+		b.tickWithin(now, stallTimeout)
+	}
+}
+
+// tickWithin makes the timer fire after wait, unless it is set to fire sooner.
+func (b *batcher) tickWithin(now time.Time, wait time.Duration) {
+	at := now.Add(wait)
+	if b.timerAt.IsZero() || at.Before(b.timerAt) {
 		b.timerAt = at
 		b.timer.Reset(wait)
 	}
@@ -108,15 +167,17 @@ func (b *batcher) dispatch(now time.Time) {
 
 // delay returns the time until another worker may start, or until that must be checked again.
 func (b *batcher) delay(now time.Time) time.Duration {
+	mayConnect := b.workers < width && !b.connectFailed
+	connectionAvailable := len(b.idle) > 0 || mayConnect
 	switch {
 	case b.workers == 0:
 		return 0
-	case b.workers >= b.limit, !b.wanted:
-		return patience
-	case b.ripe() && (len(b.idle) > 0 || b.workers < width && !b.failed):
-		return b.gap - now.Sub(b.progress)
+	case b.workers >= b.limit, b.state == stateConnecting:
+		return stallTimeout // none may start, but abandoned requests must leave the queue
+	case b.worthBatch() && connectionAvailable:
+		return b.gap - now.Sub(b.lastProgress)
 	}
-	return patience - now.Sub(b.progress)
+	return stallTimeout - now.Sub(b.lastProgress)
 }
 
 func (b *batcher) queued() (n int) {
@@ -126,40 +187,53 @@ func (b *batcher) queued() (n int) {
 	return n
 }
 
-// ripe reports whether the queued requests are worth a batch.
-func (b *batcher) ripe() bool {
-	return len(b.queues[script.Renewal]) > 0 || b.queued()*width >= b.inFlight
+// worthBatch reports whether the queued requests are urgent or numerous enough for a batch.
+func (b *batcher) worthBatch() bool {
+	hasRenewal := len(b.queues[script.Renewal]) > 0
+	return hasRenewal || b.queued()*width >= b.inFlight
 }
 
+// start starts a worker, on an idle connection if there is one that can be trusted.
 func (b *batcher) start(now time.Time) {
 	var l link
 	var stale []link
 	if b.hung(now) {
-		stale, b.idle = b.idle, nil
+		stale = b.takeIdle()
 	}
 	if last := len(b.idle) - 1; last >= 0 {
-		l, b.idle, b.starting = b.idle[last], b.idle[:last], true
+		l = b.idle[last]
+		b.idle = b.idle[:last]
+		b.state = stateStarting
 	} else {
 		b.connecting++
+		b.state = stateConnecting
 	}
 	b.workers++
-	b.wanted = false
-	b.await(now)
-	b.gate.Go(func(context.Context) { // the gate closes only under mu
+	b.noteSending(now)
+	b.gate.Go(func(context.Context) { // it runs, because the gate closes only under mu
 		closeAll(stale)
 		b.work(l)
 	})
 }
 
-// await notes that something is being sent.
-func (b *batcher) await(now time.Time) {
-	if b.progress = now; b.waiting.IsZero() {
-		b.waiting = now
+// takeIdle removes all idle connections. The caller closes them after it has unlocked mu.
+func (b *batcher) takeIdle() []link {
+	idle := b.idle
+	b.idle = nil
+	return idle
+}
+
+// noteSending records that a batch or a handshake is about to be sent, so a reply is awaited.
+func (b *batcher) noteSending(now time.Time) {
+	b.lastProgress = now
+	if b.silentSince.IsZero() {
+		b.silentSince = now
 	}
 }
 
+// hung reports whether replies are awaited, and no connection has had one for [pace.Silence].
 func (b *batcher) hung(now time.Time) bool {
-	return !b.waiting.IsZero() && now.Sub(b.waiting) > hungAfter
+	return !b.silentSince.IsZero() && now.Sub(b.silentSince) > pace.Silence
 }
 
 func everything(*Request) bool { return true }
@@ -177,25 +251,37 @@ func (b *batcher) drop(err error, match func(*Request) bool) {
 	}
 }
 
-// take removes the next batch from the queues. A query is a batch of its own.
+// take removes the next batch from the queues. It fails the abandoned requests that it meets.
 func (b *batcher) take() (batch []*Request) {
 	for p := range b.queues {
 		for queue := &b.queues[p]; len(*queue) > 0; {
 			r := (*queue)[0]
-			if len(batch) == maxBatch || len(batch) > 0 && (r.query != nil || batch[0].query != nil) {
+			if !fits(batch, r) {
 				return batch
 			}
-			(*queue)[0], *queue = nil, (*queue)[1:]
+			(*queue)[0] = nil // so that the queue's array does not keep r alive
+			*queue = (*queue)[1:]
 			if err := r.ctx.Err(); err != nil {
 				r.finish(err)
 				continue
 			}
-			r.taken, batch = true, append(batch, r)
+			r.taken = true
+			batch = append(batch, r)
 		}
 	}
 	return batch
 }
 
+// fits reports whether r may join batch. A query is a batch of its own.
+func fits(batch []*Request, r *Request) bool {
+	if len(batch) == 0 {
+		return true
+	}
+	hasQuery := r.query != nil || batch[0].query != nil
+	return len(batch) < maxBatch && !hasQuery
+}
+
+// tick fails the requests that are abandoned or overdue, and checks again whether to start a worker.
 func (b *batcher) tick() {
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -205,11 +291,12 @@ func (b *batcher) tick() {
 	b.dispatch(now)
 }
 
-// work sends batches on l, or on a new connection if l is nil.
+// work is a worker. It sends batches on l, or on a new connection if l is nil.
 func (b *batcher) work(l link) {
 	var err error
-	fresh, began := l == nil, time.Now()
-	if fresh {
+	connects := l == nil
+	began := time.Now()
+	if connects {
 		l, err = b.connect()
 	} else {
 		runtime.Gosched() // lets callers that are ready to run join the batch
@@ -218,51 +305,70 @@ func (b *batcher) work(l link) {
 	defer func() { closeAll(stale) }()
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	if fresh {
+	if connects {
 		b.finishConnect(err)
-	} else {
-		b.starting = false
+	} else if b.state == stateStarting { // and not stopped since
+		b.state = stateReady
 	}
-	switch {
-	case err != nil && b.workers-1 == b.connecting && len(b.idle) == 0: // nothing could serve them
-		// What closed this connection may have been over before a later request arrived.
-		b.drop(err, func(r *Request) bool { return !isBroken(err) || !r.added.After(began) })
-	case err != nil:
-	case b.serve(l):
+	if err != nil {
+		b.failUnserved(err, began)
+	} else if usable := b.serve(l); usable {
 		b.idle = append(b.idle, l)
-	default:
-		stale, b.idle = append(b.idle, l), nil
+	} else {
+		stale = append(b.takeIdle(), l)
 	}
-	if b.workers--; b.workers == 0 {
-		b.waiting = time.Time{}
-		if b.drained != nil {
-			close(b.drained) // no worker starts any more
-		}
-	}
+	b.finishWorker()
 	b.dispatch(time.Now())
+}
+
+// failUnserved fails the queued requests with the error of an attempt to connect, unless another
+// connection can serve them. The caller is the worker that has made the attempt, and holds mu.
+func (b *batcher) failUnserved(err error, began time.Time) {
+	othersConnected := b.workers - 1 - b.connecting
+	if othersConnected > 0 || len(b.idle) > 0 {
+		return
+	}
+	b.drop(err, func(r *Request) bool {
+		// What closed this connection may have been over before a later request arrived.
+		deservesOwnAttempt := isBroken(err) && r.added.After(began)
+		return !deservesOwnAttempt
+	})
+}
+
+// finishWorker notes that a worker ends. The caller holds mu.
+func (b *batcher) finishWorker() {
+	b.workers--
+	if b.workers > 0 {
+		return
+	}
+	b.silentSince = time.Time{}
+	if b.state.stopped() {
+		close(b.drained) // only once, because no worker starts any more
+	}
 }
 
 // finishConnect notes the result of an attempt to connect. The caller holds mu.
 func (b *batcher) finishConnect(err error) {
 	b.connecting--
-	b.failed = err != nil
-	if err == nil && !b.borrowed {
-		b.waiting = time.Time{}
+	b.connectFailed = err != nil
+	serverReplied := err == nil && !b.borrowed
+	if serverReplied {
+		b.silentSince = time.Time{}
 	}
 }
 
-// serve sends batches while the queue is ripe, and reports whether l can be used again. The caller
-// holds mu.
+// serve sends one batch, and more while the queue is worth them. It reports whether l can be used
+// again. The caller holds mu, which serve unlocks during each round trip.
 func (b *batcher) serve(l link) bool {
-	for b.gate.Context().Err() == nil {
+	for b.state != stateClosed {
 		batch := b.take()
 		if len(batch) == 0 {
 			return true
 		}
 		now := time.Now()
-		b.await(now)
+		b.noteSending(now)
 		b.inFlight += len(batch)
-		b.wanted = true // what did not fit needs another connection
+		b.noteDemand() // what did not fit needs another connection
 		b.dispatch(now)
 		b.mu.Unlock()
 		again, usable := l.send(batch)
@@ -272,21 +378,22 @@ func (b *batcher) serve(l link) bool {
 		if !usable {
 			return false
 		}
-		b.waiting = time.Time{}
-		if !b.ripe() {
+		b.silentSince = time.Time{}
+		if !b.worthBatch() {
 			break
 		}
 	}
-	return b.gate.Context().Err() == nil
+	return b.state != stateClosed
 }
 
 // requeue puts requests back at the front, in their order. Even one that has timed out on its
-// connection may wait briefly for another.
+// connection may wait requeueGrace for another. The caller holds mu.
 func (b *batcher) requeue(requests []*Request) {
 	var front [len(b.queues)][]*Request
 	for _, r := range requests {
-		r.taken, b.wanted = false, true
-		if soon := time.Now().Add(hungAfter); r.sendBy.Before(soon) {
+		r.taken = false
+		b.noteDemand()
+		if soon := time.Now().Add(requeueGrace); r.sendBy.Before(soon) {
 			r.sendBy = soon
 		}
 		front[r.call.Priority] = append(front[r.call.Priority], r)
@@ -300,13 +407,14 @@ func (b *batcher) requeue(requests []*Request) {
 // server has been silent for slowReply.
 func (b *batcher) drain() {
 	b.mu.Lock()
-	if b.drained == nil {
-		b.drained = make(chan struct{})
+	if b.state != stateClosed {
+		b.state = stateDraining
 	}
 	b.drop(errClosed, everything)
-	busy, grace := b.workers > 0, slowReply
-	if !b.waiting.IsZero() {
-		grace -= time.Since(b.waiting)
+	busy := b.workers > 0
+	grace := slowReply
+	if !b.silentSince.IsZero() {
+		grace -= time.Since(b.silentSince)
 	}
 	b.mu.Unlock()
 	if !busy {
@@ -323,9 +431,9 @@ func (b *batcher) drain() {
 // close closes the gate and the idle connections, and fails the queued requests.
 func (b *batcher) close() {
 	b.mu.Lock()
+	b.state = stateClosed
 	b.gate.Close()
-	idle := b.idle
-	b.idle = nil
+	idle := b.takeIdle()
 	b.timer.Stop()
 	b.drop(errClosed, everything)
 	b.mu.Unlock()

@@ -14,6 +14,7 @@ import (
 
 	"github.com/locker/locker/internal/backend"
 	"github.com/locker/locker/internal/faketime"
+	"github.com/locker/locker/internal/pace"
 	"github.com/locker/locker/redisbackend/internal/script"
 )
 
@@ -81,7 +82,7 @@ func TestNewCallsDoNotHideASilentBorrowedPool(t *testing.T) {
 		s.queue.borrowed = Borrow(new(redis.Client), Config{}).queue.borrowed
 		for range 3 {
 			s.call(t.Context(), script.Renewal)
-			time.Sleep(hungAfter / 2)
+			time.Sleep(pace.Silence / 2)
 		}
 		if !s.Hung() {
 			t.Error("the pool does not count as hung")
@@ -151,7 +152,7 @@ func TestQueueKeepsNothingAbandonedOrOld(t *testing.T) {
 		ctx, cancel := context.WithCancel(t.Context())
 		s.Start(ctx, make([]script.Call, 1000)...)
 		cancel()
-		time.Sleep(patience)
+		time.Sleep(stallTimeout)
 		synctest.Wait()
 		s.queue.mu.Lock()
 		left := len(s.queue.queues[script.Renewal])
@@ -159,7 +160,7 @@ func TestQueueKeepsNothingAbandonedOrOld(t *testing.T) {
 		if left > 0 {
 			t.Errorf("%d abandoned calls are still queued", left)
 		}
-		if res := patient.Wait(); !errors.Is(res.Err, ErrTimeout) || res.Stray || time.Since(s.began) != Timeout+patience {
+		if res := patient.Wait(); !errors.Is(res.Err, ErrTimeout) || res.Stray || time.Since(s.began) != Timeout+stallTimeout {
 			t.Errorf("got %+v after %v", res, time.Since(s.began))
 		}
 	})
@@ -195,7 +196,7 @@ func TestSilenceDiscardsIdleConnections(t *testing.T) {
 			s.answer()
 		}
 		s.call(t.Context(), script.Renewal)
-		time.Sleep(2 * hungAfter)
+		time.Sleep(2 * pace.Silence)
 		s.call(t.Context(), script.Renewal)
 		if len(s.dials) != 4 || s.closed != 2 {
 			t.Errorf("%d dials and %d closed connections, want 4 and 2", len(s.dials), s.closed)

@@ -2,9 +2,10 @@ package transport
 
 import (
 	"context"
-	"math/rand/v2"
 	"sync"
 	"time"
+
+	"github.com/locker/locker/internal/pace"
 )
 
 type outcome[T any] struct {
@@ -53,7 +54,9 @@ func (s Survey[T]) Run(ctx context.Context, nodes []*Node) (replies []T, errs []
 			break
 		}
 		if len(replies) == s.Need {
-			late = time.NewTimer(max(slowReply, time.Since(began))).C
+			// On a slow network, the others get as long again as these replies took.
+			grace := max(slowReply, time.Since(began))
+			late = time.NewTimer(grace).C
 		}
 	}
 	return replies, errs
@@ -72,26 +75,12 @@ func Each[T any](items []T, f func(i int, item T)) {
 	running.Wait()
 }
 
-// Sleep waits for d, and reports whether ctx is still live.
-func Sleep(ctx context.Context, d time.Duration) bool {
-	timer := time.NewTimer(d)
-	defer timer.Stop()
-	select {
-	case <-timer.C:
-	case <-ctx.Done():
-	}
-	return ctx.Err() == nil
-}
-
-// Jitter returns a random duration between d/2 and d.
-func Jitter(d time.Duration) time.Duration { return d/2 + rand.N(d/2) }
-
 // Linger returns a context that ends a moment after ctx, so that a server that is responding can
 // finish a request.
 func Linger(ctx context.Context) (context.Context, context.CancelFunc) {
 	lingering, cancel := context.WithCancel(context.WithoutCancel(ctx))
 	stop := context.AfterFunc(ctx, func() {
-		Sleep(lingering, slowReply)
+		pace.Sleep(lingering, slowReply)
 		cancel()
 	})
 	return lingering, func() {

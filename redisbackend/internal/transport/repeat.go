@@ -6,6 +6,8 @@ import (
 	"time"
 
 	"github.com/redis/go-redis/v9"
+
+	"github.com/locker/locker/internal/pace"
 )
 
 const (
@@ -13,6 +15,9 @@ const (
 	maxRejections = 2
 	// rejectionPause precedes such a repeat. The connection stays busy meanwhile.
 	rejectionPause = 20 * time.Millisecond
+	// flushValidity is how long the result of a flush of the application's pool also serves other
+	// requests. Those that time out together then cause one flush.
+	flushValidity = time.Second
 )
 
 // setbacks is what has happened to a request so far.
@@ -41,16 +46,18 @@ func (c *conn) repeats(r *Request) bool {
 	return false
 }
 
+// repeatsStale counts a stale connection, and reports whether the next one may still be good.
 func (c *conn) repeatsStale(s *setbacks) bool {
 	s.stale++
-	if s.stale == 1 {
+	first := s.stale == 1
+	if first {
 		s.firstStale = time.Now()
 	}
 	pool := c.node.pool
 	if pool == nil { // the failure closes c and the idle connections, so few older ones remain
-		return s.stale == 1 || c.opened.Before(s.firstStale)
+		return first || c.opened.Before(s.firstStale)
 	}
-	if s.stale == 1 {
+	if first {
 		s.pooled = pool.suspects()
 	}
 	if s.stale <= s.pooled+1 { // each failure has removed one of them
@@ -103,9 +110,13 @@ func (p *borrowedPool) noteFailure() {
 	}
 }
 
+// size counts the connections of the client's main pool and of its pool for pipelines.
 func (p *borrowedPool) size() (total, idle int) {
-	for stats := p.node.borrowed.PoolStats(); stats != nil; stats = (*redis.PoolStats)(stats.PipelineStats) {
-		total, idle = total+int(stats.TotalConns), idle+int(stats.IdleConns)
+	stats := p.node.borrowed.PoolStats()
+	for stats != nil {
+		total += int(stats.TotalConns)
+		idle += int(stats.IdleConns)
+		stats = (*redis.PoolStats)(stats.PipelineStats)
 	}
 	return total, idle
 }
@@ -116,7 +127,7 @@ func (p *borrowedPool) size() (total, idle int) {
 func (p *borrowedPool) flushSilent() bool {
 	p.flushing.Lock()
 	defer p.flushing.Unlock()
-	if time.Since(p.flushed) > hungAfter { // else it has just run for another request
+	if time.Since(p.flushed) > flushValidity {
 		p.healthy = p.node.repliesAfresh()
 		if p.healthy {
 			p.pingIdle()
@@ -142,7 +153,7 @@ func (p *borrowedPool) pingIdle() {
 			_ = p.node.borrowed.Ping(ctx).Err() // go-redis removes the connection if it fails
 		})
 	}
-	Sleep(gate.Context(), patience)
+	pace.Sleep(gate.Context(), stallTimeout)
 }
 
 // repliesAfresh reports whether the server replies promptly on a connection outside the pool.
@@ -150,7 +161,7 @@ func (n *Node) repliesAfresh() bool {
 	if n.cfg.Redis.Dialer == nil { // the client is a wrapper that hides its settings
 		return false
 	}
-	ctx, cancel := n.limit(context.Background(), hungAfter)
+	ctx, cancel := n.limit(context.Background(), pace.Silence)
 	defer cancel()
 	c, client, err := n.dial(ctx)
 	if err != nil {

@@ -1,7 +1,6 @@
 package etcdbackend
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"time"
@@ -43,7 +42,7 @@ func (b *Backend) acquire(ctx context.Context, r *request, noWait bool) error {
 	}
 	defer r.unlock()
 	switch {
-	case r.givenUp.Load() || r.state > stateHeld:
+	case r.withdrawn():
 		return errWithdrawn
 	case r.ended.Load():
 		return queue.ErrGone
@@ -51,7 +50,7 @@ func (b *Backend) acquire(ctx context.Context, r *request, noWait bool) error {
 		return nil
 	}
 	if r.Lost != nil {
-		b.noticesOnce.Do(func() { b.gate.Go(b.watchNotices) })
+		b.startNotices()
 	}
 	err := b.contend(ctx, r, noWait)
 	switch {
@@ -59,7 +58,7 @@ func (b *Backend) acquire(ctx context.Context, r *request, noWait bool) error {
 		return errWithdrawn
 	case err == nil:
 		r.state = stateHeld
-	case r.ticket == nil || !r.ticket.JoinSent() && !r.rejoined:
+	case !r.mayHaveJoined(): // so the caller has nothing to withdraw
 		if r.lease != nil {
 			b.leases.Put(r.lease)
 		}
@@ -85,12 +84,22 @@ func (b *Backend) contend(ctx context.Context, r *request, noWait bool) error {
 	if errors.Is(err, queue.ErrGone) { // a reused lease may have ended unnoticed
 		pos, err = b.rejoin(ctx, r, noWait)
 	}
-	if err == nil && !pos.Granted() && !noWait {
-		err = b.wait(ctx, r, pos)
+	if err != nil {
+		return err
 	}
-	if err != nil || pos.Granted() || !noWait {
-		return cmp.Or(err, b.conn.Mixed())
+	if !pos.Granted() {
+		if noWait {
+			return b.refuseHeld(ctx, r, pos)
+		}
+		if err := b.wait(ctx, r, pos); err != nil {
+			return err
+		}
 	}
+	return b.conn.Mixed() // a grant does not count if another cluster has replied meanwhile
+}
+
+// refuseHeld ends a request that found the lock held and does not wait. It has no entry.
+func (b *Backend) refuseHeld(ctx context.Context, r *request, pos queue.Position) error {
 	if err := b.recycle(ctx, r); err != nil {
 		return err
 	}
@@ -99,7 +108,8 @@ func (b *Backend) contend(ctx context.Context, r *request, noWait bool) error {
 
 // leaseTTL rounds a TTL up to one that etcd grants.
 func (b *Backend) leaseTTL(ttl time.Duration) time.Duration {
-	return max((ttl + time.Second - 1).Truncate(time.Second), b.minTTL)
+	wholeSeconds := (ttl + time.Second - 1).Truncate(time.Second)
+	return max(wholeSeconds, b.minTTL)
 }
 
 // assign gives r a lease and the ticket that goes with it.

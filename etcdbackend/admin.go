@@ -53,7 +53,8 @@ func (b *Backend) InspectTokens(ctx context.Context, keys []string) (tokens []ui
 		tokens = make([]uint64, len(keys))
 		for i, key := range keys {
 			if isValid(key) {
-				tokens[i], revisions = revisions[0], revisions[1:]
+				tokens[i] = revisions[0]
+				revisions = revisions[1:]
 			}
 		}
 		return nil
@@ -89,7 +90,8 @@ func (b *Backend) List(ctx context.Context) iter.Seq2[locker.Holding, error] {
 				yield(locker.Holding{}, err)
 				return
 			}
-			if len(entries) > 0 && e.Lock != entries[0].Lock && !flush() {
+			nextLock := len(entries) > 0 && e.Lock != entries[0].Lock
+			if nextLock && !flush() {
 				return
 			}
 			entries = append(entries, e)
@@ -102,7 +104,8 @@ func (b *Backend) List(ctx context.Context) iter.Seq2[locker.Holding, error] {
 // wait for the loop body.
 func (b *Backend) entries(ctx context.Context) iter.Seq2[queue.Entry, error] {
 	return func(yield func(queue.Entry, error) bool) {
-		for cursor, more := "", true; more; more = cursor != "" {
+		cursor := ""
+		for {
 			var page []queue.Entry
 			err := b.do(ctx, "list", "", func(ctx context.Context) (err error) {
 				page, cursor, err = b.queues.Page(ctx, cursor)
@@ -116,6 +119,9 @@ func (b *Backend) entries(ctx context.Context) iter.Seq2[queue.Entry, error] {
 				if !yield(e, nil) {
 					return
 				}
+			}
+			if cursor == "" {
+				return
 			}
 		}
 	}
@@ -144,6 +150,11 @@ func (b *Backend) Break(ctx context.Context, held locker.Holding) error {
 	})
 }
 
+// startNotices starts watchNotices, unless it is running.
+func (b *Backend) startNotices() {
+	b.noticesOnce.Do(func() { b.gate.Go(b.watchNotices) })
+}
+
 // watchNotices reports broken locks to their holders until ctx ends. One watch on the notices that
 // Break leaves is far cheaper than a watch per lock.
 func (b *Backend) watchNotices(ctx context.Context) {
@@ -157,7 +168,12 @@ func (b *Backend) watchNotices(ctx context.Context) {
 			ids = append(ids, strings.TrimPrefix(string(event.Kv.Key), prefix))
 		}
 		for _, id := range ids {
-			if r := b.requests.find(id); r != nil && !r.ended.Swap(true) && r.Lost != nil {
+			r := b.requests.find(id)
+			if r == nil {
+				continue
+			}
+			alreadyKnown := r.ended.Swap(true)
+			if !alreadyKnown && r.Lost != nil {
 				r.Lost(locker.ReasonTaken)
 			}
 		}

@@ -35,16 +35,19 @@ func (b *Backend) BatchLimit(l locker.Locker) int {
 // ExtendBatch implements [locker.BatchExtender]. Unlike Extend, it leaves retries to the caller.
 func (b *Backend) ExtendBatch(ctx context.Context, held []locker.Lease) []locker.ExtendResult {
 	results := make([]locker.ExtendResult, len(held))
-	inner, leave, closed := b.gate.Enter(withoutMetadata(ctx))
-	if closed == nil {
+	inner, leave, errClosed := b.gate.Enter(withoutMetadata(ctx))
+	if errClosed == nil {
 		defer leave()
 		var requests []*request
 		var indexes []int // of the requests in held
 		for i := range held {
-			var r *request
-			if r, results[i].Err = b.extendable(held[i]); results[i].Err == nil {
-				requests, indexes = append(requests, r), append(indexes, i)
+			r, err := b.extendable(held[i])
+			if err != nil {
+				results[i].Err = err
+				continue
 			}
+			requests = append(requests, r)
+			indexes = append(indexes, i)
 		}
 		for n, err := range b.renew(inner, requests...) {
 			i := indexes[n]
@@ -52,7 +55,7 @@ func (b *Backend) ExtendBatch(ctx context.Context, held []locker.Lease) []locker
 		}
 	}
 	for i := range results {
-		results[i].Err = b.result(ctx, "extend", held[i].Key, cmp.Or(closed, results[i].Err))
+		results[i].Err = b.result(ctx, "extend", held[i].Key, cmp.Or(errClosed, results[i].Err))
 	}
 	return results
 }
@@ -83,7 +86,8 @@ func (r *request) extended(held locker.Lease, err error) (locker.Lease, error) {
 	case r.givenUp.Load(): // an unanswered Release can still free the lock at any moment
 		return locker.Lease{}, errWithdrawn
 	}
-	held.Start, held.TTL = r.lease.Start(), r.lease.TTL
+	held.Start = r.lease.Start()
+	held.TTL = r.lease.TTL
 	return held, nil
 }
 
@@ -93,16 +97,21 @@ func (b *Backend) renew(ctx context.Context, requests ...*request) []error {
 	if len(requests) == 0 {
 		return nil
 	}
-	leases, entries := make([]*lease.Lease, len(requests)), make([]*queue.Entry, len(requests))
+	leases := make([]*lease.Lease, len(requests))
+	entries := make([]*queue.Entry, len(requests))
 	for i, r := range requests {
-		leases[i], entries[i] = r.lease, &r.ticket.Entry
+		leases[i] = r.lease
+		entries[i] = &r.ticket.Entry
 	}
 	renewal := b.leases.Renew(ctx, leases...)
 	errs := make([]error, len(requests))
 	for i, read := range b.queues.Check(ctx, entries) {
-		if errs[i] = read.Err; read.Err == nil {
-			errs[i] = renewal.Confirm(i, read.Reply)
+		if read.Err != nil {
+			errs[i] = read.Err
+			continue
 		}
+		term := read.Reply
+		errs[i] = renewal.Confirm(i, term)
 	}
 	return errs
 }

@@ -11,6 +11,7 @@ import (
 
 	"github.com/locker/locker"
 	"github.com/locker/locker/etcdbackend/internal/rpc"
+	"github.com/locker/locker/internal/pace"
 )
 
 // loginPause precedes each repeat of a login. It keeps the load low while no member has a leader.
@@ -39,7 +40,7 @@ func repeatFirstLogin(
 	for {
 		err := send(ctx, method, req, reply, conn, opts...)
 		transient := errors.Is(rpc.Classify(err), locker.ErrUnavailable)
-		if !transient || !rpc.Sleep(ctx, loginPause) {
+		if !transient || !pace.Sleep(ctx, loginPause) {
 			return err
 		}
 	}

@@ -9,7 +9,8 @@ import (
 // Release implements [locker.Locker].
 func (b *Backend) Release(ctx context.Context, held locker.Lease) error {
 	return b.do(ctx, "release", held.Key, func(ctx context.Context) error {
-		if held.Token == 0 && held.State == nil {
+		withdrawal := held.Token == 0 && held.State == nil // of an Acquire that has failed
+		if withdrawal {
 			return b.withdraw(ctx, held.ID)
 		}
 		r, err := b.requestOf(held)
@@ -46,20 +47,24 @@ func (b *Backend) release(ctx context.Context, r *request) error {
 // because the lease outlives a broken lock.
 func (b *Backend) remove(ctx context.Context, r *request) error {
 	removed, err := b.queues.Remove(ctx, r.ticket)
-	// After an error, a revocation frees the lock even if the caller does not try again. A lease that
-	// has run out and has no entry needs none.
-	if err != nil || !removed && r.lease.Age() < r.lease.TTL {
-		b.leases.Discard(r.lease)
-	}
-	switch {
-	case err != nil:
+	if err != nil {
+		b.leases.Discard(r.lease) // the revocation frees the lock even if the caller does not try again
 		r.revoking = true
 		return err
-	case removed:
+	}
+	if removed {
 		r.state = stateRemoved
-	case (r.revoking || r.ticket.RemoveRepeated()) && r.lease.Age() < r.lease.TTL:
+		return nil
+	}
+
+	// The entry was already gone. A lease that has run out too needs no revocation.
+	if r.lease.WithinTTL() {
+		b.leases.Discard(r.lease)
+	}
+	triedBefore := r.revoking || r.ticket.RemoveRepeated()
+	if triedBefore && r.lease.WithinTTL() {
 		r.state = stateRemoved // it cannot have expired yet, so an earlier request deleted it
-	default:
+	} else {
 		b.requests.finish(r, stateLost)
 	}
 	return nil
@@ -68,10 +73,12 @@ func (b *Backend) remove(ctx context.Context, r *request) error {
 // recycle finishes a request that has no entry, and hands its lease on if that is safe.
 func (b *Backend) recycle(ctx context.Context, r *request) error {
 	r.state = stateRemoved
-	if !r.ticket.JoinRepeated() {
+	if r.ticket.JoinRepeated() { // a delayed copy could create the entry again while the lease exists
+		if err := b.leases.Revoke(ctx, r.lease); err != nil {
+			return err
+		}
+	} else {
 		b.leases.Put(r.lease)
-	} else if err := b.leases.Revoke(ctx, r.lease); err != nil {
-		return err
 	}
 	b.requests.finish(r, stateReleased)
 	return nil

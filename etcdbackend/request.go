@@ -18,6 +18,13 @@ import (
 var errWithdrawn = errors.New("the request was already released or withdrawn; use a new ID")
 
 // state is how far a request has come. It only increases.
+//
+//	statePending -- granted --> stateHeld -- Release --> stateRemoved -- recycle --> stateReleased
+//	statePending -- the lock is held, and NoWait is set --> stateRemoved
+//	statePending -- Acquire fails before it has joined ---> stateReleased
+//	any of the first three -- withdrawal -----------------> stateReleased
+//	stateHeld -- Release finds the entry gone ------------> stateLost
+//	statePending or stateHeld -- Transfer is refused -----> stateLost
 type state uint8
 
 const (
@@ -25,7 +32,7 @@ const (
 	stateHeld                  // granted, as far as the caller knows
 	stateRemoved               // the entry is deleted, but the lease has yet to be disposed of
 	stateReleased              // nothing is left
-	stateLost                  // Release found the entry gone
+	stateLost                  // Release or Transfer found the entry gone
 )
 
 // request tracks one [locker.Request] from its first Acquire to its Release.
@@ -54,9 +61,15 @@ type call struct {
 	interrupt context.CancelFunc // nil for a Release
 }
 
+// lock waits until no other call is running on r, or ctx ends. It does not concern the lock in etcd.
+// If interrupt is not nil, giveUp calls it.
 func (r *request) lock(ctx context.Context, interrupt context.CancelFunc) error {
 	c := &call{make(chan struct{}), interrupt}
-	for !r.running.CompareAndSwap(nil, c) {
+	for {
+		locked := r.running.CompareAndSwap(nil, c)
+		if locked {
+			return nil
+		}
 		if other := r.running.Load(); other != nil {
 			select {
 			case <-other.done:
@@ -65,12 +78,25 @@ func (r *request) lock(ctx context.Context, interrupt context.CancelFunc) error 
 			}
 		}
 	}
-	return nil
 }
 
 func (r *request) unlock() {
 	r.lastUsed = time.Now()
-	close(r.running.Swap(nil).done)
+	c := r.running.Swap(nil)
+	close(c.done)
+}
+
+// withdrawn reports whether r can no longer be granted, because a Release has begun or r has ended.
+// The caller has locked r.
+func (r *request) withdrawn() bool { return r.givenUp.Load() || r.state > stateHeld }
+
+// mayHaveJoined reports whether a Join for r has taken or may still take effect, with this ticket or
+// an earlier one. The caller has locked r.
+func (r *request) mayHaveJoined() bool {
+	if r.ticket == nil {
+		return false
+	}
+	return r.ticket.JoinSent() || r.rejoined
 }
 
 // granted returns the lease of a request that holds its lock.
@@ -92,14 +118,16 @@ func (r *request) giveUp() {
 // abandoned reports whether the caller has left r to expire, and it has long done so.
 func (r *request) abandoned() bool {
 	c := &call{done: make(chan struct{})}
-	if !r.running.CompareAndSwap(nil, c) {
+	locked := r.running.CompareAndSwap(nil, c)
+	if !locked {
 		return false
 	}
 	defer close(c.done)
 	defer r.running.Store(nil)
 	idle := time.Since(r.lastUsed)
 	if r.lease != nil {
-		idle = min(idle, r.lease.Age()) - r.lease.TTL
+		unrenewed := min(idle, r.lease.Age())
+		idle = unrenewed - r.lease.TTL // the time until it expired does not count
 	}
 	return idle > backend.FinishedFor
 }
@@ -111,6 +139,10 @@ func (b *Backend) requestOf(held locker.Lease) (*request, error) {
 	}
 	return nil, errors.New("the lease was granted by another Locker")
 }
+
+// sweepSlack is how many requests a table takes on beyond twice its size at the last sweep, before
+// it sweeps again. It spares a small table frequent sweeps.
+const sweepSlack = 1000
 
 // requestTable finds requests by ID, which makes Acquire and Release idempotent.
 type requestTable struct {
@@ -138,7 +170,7 @@ func (t *requestTable) open(owner *Backend, req locker.Request) (*request, error
 	}
 	if len(t.live) >= t.sweepAt {
 		maps.DeleteFunc(t.live, func(_ string, r *request) bool { return r.abandoned() })
-		t.sweepAt = 2*len(t.live) + 1000
+		t.sweepAt = 2*len(t.live) + sweepSlack
 	}
 	r := &request{Request: req, owner: owner, lastUsed: time.Now()}
 	t.live[req.ID] = r

@@ -32,11 +32,11 @@ func (b *Backend) Transfer(ctx context.Context, from locker.Lease, to locker.Req
 			return err
 		}
 		defer r.unlock()
-		if r.givenUp.Load() || r.state > stateHeld {
+		if r.withdrawn() {
 			return locker.ErrLost
 		}
 		if r.Lost != nil {
-			b.noticesOnce.Do(func() { b.gate.Go(b.watchNotices) })
+			b.startNotices()
 		}
 		switch err := b.transfer(ctx, from, r); {
 		case errors.Is(err, queue.ErrGone):
@@ -45,7 +45,8 @@ func (b *Backend) Transfer(ctx context.Context, from locker.Lease, to locker.Req
 		case err != nil:
 			return err
 		}
-		r.state, held = stateHeld, r.granted()
+		r.state = stateHeld
+		held = r.granted()
 		return b.conn.Mixed()
 	})
 	return held, err
@@ -86,7 +87,8 @@ func (b *Backend) transfer(ctx context.Context, from locker.Lease, r *request) e
 // move attaches e to a new lease of r, and revokes its former one. The entry is still named after a
 // former lease, so that must never serve another request.
 func (b *Backend) move(ctx context.Context, e queue.Entry, r *request) error {
-	if r.lease == nil || r.lease.Age() > r.lease.TTL/2 {
+	reusable := r.lease != nil && r.lease.Age() <= r.lease.TTL/2 // from an earlier call
+	if !reusable {
 		l, err := b.leases.Grant(ctx, b.leaseTTL(r.TTL))
 		if err != nil {
 			return err

@@ -18,7 +18,8 @@ import (
 )
 
 const (
-	defaultPort        = "2379"
+	defaultPort = "2379"
+	// defaultDialTimeout leaves time for a lost SYN to be sent again.
 	defaultDialTimeout = 3 * time.Second
 	// An idle connection is pinged after pingInterval, gRPC's minimum, and closed after pingTimeout.
 	pingInterval = 10 * time.Second
@@ -26,6 +27,15 @@ const (
 	// windowSize fixes the flow-control windows. To size them itself, gRPC pings after each reply.
 	windowSize = 1 << 20
 )
+
+// redialBackoff has gRPC's default growth and jitter. Its delays are far shorter than the defaults of
+// a second to two minutes, so that a member is used again before locks expire.
+var redialBackoff = backoff.Config{
+	BaseDelay:  50 * time.Millisecond,
+	MaxDelay:   time.Second,
+	Multiplier: 1.6,
+	Jitter:     0.2,
+}
 
 func init() {
 	locker.Register("etcd", open)
@@ -67,8 +77,11 @@ func newClient(ctx context.Context, config clientv3.Config) (*clientv3.Client, e
 		return client, rpc.Classify(err)
 	}
 	// A login that times out hides the cause, such as a bad certificate. Connect without one.
-	config.Context, config.Username, config.Password = lifetime, "", ""
-	if client, err = clientv3.New(config); err != nil {
+	config.Context = lifetime
+	config.Username = ""
+	config.Password = ""
+	client, err = clientv3.New(config)
+	if err != nil {
 		return nil, err
 	}
 	defer client.Close()
@@ -123,7 +136,7 @@ func dialOptions(cfg locker.Config, timeout time.Duration) []grpc.DialOption {
 		grpc.WithStaticStreamWindowSize(windowSize),
 		grpc.WithStaticConnWindowSize(windowSize),
 		grpc.WithConnectParams(grpc.ConnectParams{
-			Backoff:           backoff.Config{BaseDelay: 50 * time.Millisecond, Multiplier: 1.6, Jitter: 0.2, MaxDelay: time.Second},
+			Backoff:           redialBackoff,
 			MinConnectTimeout: timeout,
 		}),
 	}

@@ -9,13 +9,16 @@ import (
 
 	"github.com/locker/locker"
 	"github.com/locker/locker/etcdbackend/internal/queue"
-	"github.com/locker/locker/etcdbackend/internal/rpc"
 	"github.com/locker/locker/etcdbackend/internal/watch"
 	"github.com/locker/locker/internal/backend"
+	"github.com/locker/locker/internal/pace"
 )
 
 // ownWatchDelay is how long a waiter goes without a watch on its own entry. Most waits end sooner.
 const ownWatchDelay = time.Second
+
+// keepalivesPerTTL lets a waiter's lease survive a keepalive that is lost.
+const keepalivesPerTTL = 3
 
 // waiter is a request that stands behind others in a queue.
 type waiter struct {
@@ -49,11 +52,12 @@ func (b *Backend) wait(ctx context.Context, r *request, pos queue.Position) erro
 		return err
 	case errors.Is(err, queue.ErrGone) && time.Since(w.renewed) > r.lease.TTL:
 		return backend.Unavailable(err) // no keepalive got through in time
-	case keepErr != nil:
+	case keepErr != nil: // it has ended advance
 		return keepErr
 	case ctx.Err() == nil:
 		return err
 	}
+	// The caller has ended the wait. Without a connection, nothing shows that the lock is still held.
 	if err := b.conn.Err(); err != nil {
 		return err
 	}
@@ -73,12 +77,15 @@ func (w *waiter) advance(ctx context.Context) error {
 		case <-ctx.Done():
 			return ctx.Err()
 		case <-watchOwn.C: // fires once
-			defer b.watcher.Deletion(ctx, ticket.Key, w.pos.Revision, w.moved, w.unsure)()
+			unwatchOwn := b.watcher.Deletion(ctx, ticket.Key, w.pos.Revision, w.moved, w.unsure)
+			defer unwatchOwn()
 			continue
 		case <-w.unsure:
-			if moved, err := b.queues.Moved(ctx, ticket, &w.pos); err != nil {
+			moved, err := b.queues.Moved(ctx, ticket, &w.pos)
+			if err != nil {
 				return err
-			} else if !moved {
+			}
+			if !moved {
 				continue
 			}
 		case <-w.moved:
@@ -87,17 +94,20 @@ func (w *waiter) advance(ctx context.Context) error {
 		if err != nil || pos.Granted() {
 			return err
 		}
-		ahead := w.pos.Ahead
-		if w.pos = pos; pos.Ahead.Key != ahead.Key {
+		anotherAhead := pos.Ahead.Key != w.pos.Ahead.Key
+		w.pos = pos
+		if anotherAhead {
 			unwatch()
 			unwatch = w.watchAhead(ctx)
 		}
 	}
 }
 
+// watchAhead watches for the deletion of the nearest entry that excludes the waiter.
 func (w *waiter) watchAhead(ctx context.Context) (stop func()) {
-	// A read first would add a round trip to the handoff of a briefly held lock. Readers read all the
-	// same, because any number of them can be next.
+	// If the watch may have missed the deletion, most waiters first check with a cheap read. The next
+	// writer tries to promote itself at once, because that read would add a round trip to the handoff
+	// of a briefly held lock. Readers read all the same, because any number of them can be next.
 	gap := w.unsure
 	if w.pos.Next() && !w.request.Shared {
 		gap = w.moved
@@ -122,15 +132,20 @@ func (w *waiter) promote(ctx context.Context) (queue.Position, error) {
 // checked, because a frozen member's watch is silent.
 func (w *waiter) keepAlive(ctx context.Context) error {
 	b, l := w.backend, w.request.lease
-	// All waiters count from the same moment, so that their requests share batches.
-	period := l.TTL / 3
+	period := l.TTL / keepalivesPerTTL
+	cycle := keepalivesPerTTL * period // one TTL, in whole periods
+	// All waiters count their periods from b.opened, so that their requests share batches.
 	sent := w.renewed.Sub(b.opened)
-	for rpc.Sleep(ctx, sent.Truncate(period)+period-time.Since(b.opened)) {
+	for {
+		due := sent.Truncate(period) + period
+		if !pace.Sleep(ctx, due-time.Since(b.opened)) {
+			return nil
+		}
 		previous := sent
 		sent = time.Since(b.opened)
 		found, err := b.leases.KeepAlive(ctx, l.ID)
-		outage := err
-		for errors.Is(err, locker.ErrUnavailable) && ctx.Err() == nil && time.Since(w.renewed) < l.TTL {
+		firstErr := err // a later one may only say that ctx has ended
+		for w.worthRetry(ctx, err) {
 			found, err = b.leases.KeepAlive(ctx, l.ID)
 		}
 		switch {
@@ -140,12 +155,20 @@ func (w *waiter) keepAlive(ctx context.Context) error {
 			w.unsure.Set() // the entry decides whether the lease has really ended
 		case ctx.Err() == nil:
 			return err
-		case errors.Is(outage, locker.ErrUnavailable):
-			return outage
+		case errors.Is(firstErr, locker.ErrUnavailable):
+			return firstErr
 		}
-		if sent/(3*period) != previous/(3*period) {
+		newCycle := sent/cycle != previous/cycle
+		if newCycle {
 			w.unsure.Set()
 		}
 	}
-	return nil
+}
+
+// worthRetry reports whether a keepalive has met an outage that the waiter's lease may yet survive.
+func (w *waiter) worthRetry(ctx context.Context, err error) bool {
+	if !errors.Is(err, locker.ErrUnavailable) || ctx.Err() != nil {
+		return false
+	}
+	return time.Since(w.renewed) < w.request.lease.TTL
 }

@@ -24,7 +24,8 @@ func (s *Sender) Send(ctx context.Context, ids []clientv3.LeaseID) ([]Reply, err
 		}
 	}
 	byID := make(map[clientv3.LeaseID]Reply, len(ids))
-	for pending := append(allowed, denied...); len(pending) > 0; {
+	pending := append(allowed, denied...)
+	for len(pending) > 0 {
 		replies, err := s.sendAll(ctx, pending)
 		if err != nil && !isDenied(err) {
 			return nil, err

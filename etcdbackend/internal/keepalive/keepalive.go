@@ -120,7 +120,9 @@ func (s *Sender) sendAll(ctx context.Context, ids []clientv3.LeaseID) ([]Reply, 
 	if rpc.CopyOf(ctx).Hedge { // the idle streams may all lead to the frozen member
 		return s.sendOnNew(ctx, ids, func() {})
 	}
-	for reusable := s.idle; ; reusable = nil {
+	reusable := s.idle // nil once an idle stream has failed
+	for {
+		// Prefer an idle stream. Without one, take whichever comes first: one, or a turn to open one.
 		var idle *stream
 		select {
 		case idle = <-reusable:
@@ -134,10 +136,12 @@ func (s *Sender) sendAll(ctx context.Context, ids []clientv3.LeaseID) ([]Reply, 
 			}
 		}
 		replies, err := s.exchange(ctx, idle, ids)
-		if err == nil || isDenied(err) || ctx.Err() != nil {
+		answered := err == nil || isDenied(err)
+		if answered || ctx.Err() != nil {
 			return replies, err
 		}
 		s.Reset() // the others have probably broken too, or have the same expired auth token
+		reusable = nil
 	}
 }
 
@@ -145,7 +149,8 @@ func (s *Sender) sendAll(ctx context.Context, ids []clientv3.LeaseID) ([]Reply, 
 func (s *Sender) sendOnNew(ctx context.Context, ids []clientv3.LeaseID, opened func()) (replies []Reply, err error) {
 	for i := range maxLearners {
 		var st *stream
-		if st, err = s.open(ctx); i == 0 {
+		st, err = s.open(ctx)
+		if i == 0 {
 			opened()
 		}
 		if err == nil {
@@ -176,7 +181,8 @@ func (s *Sender) open(ctx context.Context) (*stream, error) {
 func (s *Sender) exchange(ctx context.Context, st *stream, ids []clientv3.LeaseID) ([]Reply, error) {
 	stop := context.AfterFunc(ctx, st.close)
 	replies, err := s.roundTrip(st, ids, rpc.CopyOf(ctx))
-	if stop() && err == nil {
+	stillOpen := stop()
+	if stillOpen && err == nil {
 		for _, reply := range replies { // none if all callers have left the batch
 			s.ObserveTerm(reply.Term)
 		}
@@ -214,7 +220,8 @@ func (s *Sender) roundTrip(st *stream, ids []clientv3.LeaseID, request *rpc.Copy
 }
 
 func streamError(err error) error {
-	if errors.Is(err, io.EOF) || errors.Is(err, context.Canceled) || status.Code(err) == codes.Canceled {
+	canceled := errors.Is(err, context.Canceled) || status.Code(err) == codes.Canceled
+	if canceled || errors.Is(err, io.EOF) {
 		return errStreamClosed
 	}
 	return rpctypes.Error(err)

@@ -15,6 +15,9 @@ import (
 	"github.com/locker/locker/internal/clock"
 )
 
+// maxFreshAge is the most of its TTL that a lock on a reused lease gives up to save a keepalive.
+const maxFreshAge = 200 * time.Millisecond
+
 // Lease is an etcd lease that is known to last until Start + TTL, unless it is revoked.
 type Lease struct {
 	ID clientv3.LeaseID
@@ -46,13 +49,16 @@ func (l *Lease) Age() time.Duration {
 	return l.clock.Now().Since(l.start.Mono, l.start)
 }
 
+// WithinTTL reports whether the lease cannot have expired yet. It may have been revoked.
+func (l *Lease) WithinTTL() bool { return l.Age() < l.TTL }
+
 // Fresh reports whether so little of the TTL has passed that a new lock needs no keepalive. A lease
 // that was granted for the lock may be older: a keepalive would add to the load that delayed it.
 func (l *Lease) Fresh() bool {
 	if !l.reused {
 		return l.Age() < l.TTL/10
 	}
-	return l.Age() < min(l.TTL/100, 200*time.Millisecond)
+	return l.Age() < min(l.TTL/100, maxFreshAge)
 }
 
 // reusable reports whether the lease has as much time left as that of a lock which is renewed.

@@ -13,6 +13,7 @@ import (
 	"github.com/locker/locker/etcdbackend/internal/keepalive"
 	"github.com/locker/locker/etcdbackend/internal/rpc"
 	"github.com/locker/locker/internal/clock"
+	"github.com/locker/locker/internal/pace"
 )
 
 const (
@@ -22,6 +23,12 @@ const (
 	// which none has succeeded. Leases that remain expire.
 	closeStep  = 500 * time.Millisecond
 	closeSteps = 4
+	// Up to directKeepalives concurrent callers send their keepalives at once. Further ones share a
+	// batch, which collects for keepaliveWindow. That is short, because a grant may wait for it.
+	directKeepalives = 4
+	keepaliveWindow  = time.Millisecond
+	// shortestTTL is the shortest TTL that can be requested. The server raises it to its minimum.
+	shortestTTL = time.Second
 )
 
 // Pool hands out leases. It does not renew the idle ones.
@@ -49,15 +56,19 @@ func NewPool(client pb.LeaseClient, conn *rpc.Conn, clk clock.Clock) *Pool {
 	p.ctx, p.cancel = context.WithCancel(context.Background())
 	p.sender = keepalive.NewSender(p.ctx, client, conn)
 	batcher := func(lane *rpc.Lane) *keepalives {
-		return &keepalives{Lane: lane, Size: keepalive.PerStream, Direct: 4, Window: time.Millisecond, Attempt: p.sender.Send}
+		return &keepalives{
+			Lane: lane, Size: keepalive.PerStream, Direct: directKeepalives, Window: keepaliveWindow,
+			Attempt: p.sender.Send,
+		}
 	}
-	p.held, p.waiting = batcher(conn.Renewals), batcher(conn.WaitKeepalives)
+	p.held = batcher(conn.Renewals)
+	p.waiting = batcher(conn.WaitKeepalives)
 	return p
 }
 
 // MinTTL asks the server for the shortest TTL that it grants.
 func (p *Pool) MinTTL(ctx context.Context) (time.Duration, error) {
-	l, err := p.Grant(ctx, time.Second)
+	l, err := p.Grant(ctx, shortestTTL)
 	if err != nil {
 		return 0, err
 	}
@@ -112,12 +123,17 @@ func (p *Pool) Grant(ctx context.Context, ttl time.Duration) (*Lease, error) {
 	var granted atomic.Pointer[Lease] // the first lease, or a placeholder once Grant has returned
 	err := rpc.Do(ctx, p.conn.Grants, func(ctx context.Context) (struct{}, error) {
 		l, err := p.grant(ctx, ttl)
-		if err == nil && !granted.CompareAndSwap(nil, l) {
+		if err != nil {
+			return struct{}{}, err
+		}
+		wanted := granted.CompareAndSwap(nil, l)
+		if !wanted {
 			p.Put(l)
 		}
-		return struct{}{}, err
+		return struct{}{}, nil
 	}).Err
-	if l := granted.Swap(new(Lease)); l != nil {
+	l := granted.Swap(new(Lease))
+	if l != nil {
 		return l, nil
 	}
 	return nil, err
@@ -131,7 +147,8 @@ func (p *Pool) grant(ctx context.Context, ttl time.Duration) (*Lease, error) {
 	if err := p.conn.Verify(resp.GetHeader(), err); err != nil {
 		return nil, err
 	}
-	l.ID, l.reported = clientv3.LeaseID(resp.ID), time.Duration(resp.TTL)*time.Second
+	l.ID = clientv3.LeaseID(resp.ID)
+	l.reported = time.Duration(resp.TTL) * time.Second
 	return l, nil
 }
 
@@ -141,7 +158,8 @@ func (p *Pool) Remaining(ctx context.Context, id clientv3.LeaseID) (time.Duratio
 		resp, err := p.client.LeaseTimeToLive(ctx, &pb.LeaseTimeToLiveRequest{ID: int64(id)})
 		return resp, p.conn.Verify(resp.GetHeader(), err)
 	})
-	return time.Duration(max(r.Reply.GetTTL(), 0)) * time.Second, r.Err
+	seconds := max(r.Reply.GetTTL(), 0) // an expired lease has -1
+	return time.Duration(seconds) * time.Second, r.Err
 }
 
 // Close revokes the idle leases and waits for background work. All other calls must have returned.
@@ -152,7 +170,12 @@ func (p *Pool) Close() {
 	limiter.Go(func() {
 		defer p.cancel()
 		for range closeSteps {
-			if before := p.revocations.Load(); !rpc.Sleep(p.ctx, closeStep) || p.revocations.Load() == before {
+			before := p.revocations.Load()
+			if !pace.Sleep(p.ctx, closeStep) {
+				return
+			}
+			stalled := p.revocations.Load() == before
+			if stalled {
 				return
 			}
 		}
@@ -162,7 +185,8 @@ func (p *Pool) Close() {
 	for _, l := range p.idle {
 		p.discard(l, false)
 	}
-	p.idle, p.closed = nil, true
+	p.idle = nil
+	p.closed = true
 	p.mu.Unlock()
 	p.background.Wait()
 }

@@ -58,11 +58,12 @@ func (p *Pool) DiscardForeign(id clientv3.LeaseID) {
 	p.discard(&Lease{ID: id, TTL: foreignPatience}, false)
 }
 
-// discard adds l to the backlog. Even an empty lease is worth revoking: etcd expires only 1,000
-// leases a second, and those of dead holders would wait behind it.
+// discard adds l to the backlog; used means that it may have a key. Even an empty lease is worth
+// revoking: etcd expires only 1,000 leases a second, and those of dead holders would wait behind it.
 func (p *Pool) discard(l *Lease, used bool) {
 	l.revoked.Store(true)
-	if l.queued.Swap(true) {
+	alreadyQueued := l.queued.Swap(true)
+	if alreadyQueued {
 		return
 	}
 	b := &p.backlog
@@ -80,10 +81,18 @@ func (p *Pool) discard(l *Lease, used bool) {
 }
 
 func (p *Pool) revokeBacklog() {
-	for l := p.backlog.next(); l.Lease != nil; l = p.backlog.next() {
+	for {
+		l := p.backlog.next()
+		if l.Lease == nil {
+			return
+		}
 		// After two TTLs the lease has expired, even if an election has restarted it.
-		if p.ctx.Err() == nil && time.Since(l.at) < 2*l.TTL && p.Revoke(p.ctx, l.Lease) == nil {
-			p.revocations.Add(1)
+		expired := time.Since(l.at) >= 2*l.TTL
+		if !expired && p.ctx.Err() == nil {
+			err := p.Revoke(p.ctx, l.Lease)
+			if err == nil {
+				p.revocations.Add(1)
+			}
 		}
 		l.queued.Store(false)
 	}
@@ -95,11 +104,14 @@ func (b *backlog) next() (l discarded) {
 	defer b.mu.Unlock()
 	switch {
 	case len(b.used) > 0:
-		l, b.used = b.used[0], b.used[1:]
+		l = b.used[0]
+		b.used = b.used[1:]
 	case len(b.empty) > 0:
-		l, b.empty = b.empty[0], b.empty[1:]
-	default:
-		b.used, b.empty = nil, nil
+		l = b.empty[0]
+		b.empty = b.empty[1:]
+	default: // let go of the arrays
+		b.used = nil
+		b.empty = nil
 		b.revokers--
 	}
 	return l

@@ -31,11 +31,15 @@ func (s *Store) Probe(ctx context.Context) error {
 func (s *Store) Holders(ctx context.Context, lock string) (holders []Entry, waiters int, err error) {
 	queue := s.layout.queue(lock)
 	resp, err := s.get(ctx, queue, clientv3.WithFirstCreate()...)
-	if err == nil && resp.Count > 1 && s.layout.decode(resp.Kvs[0]).Shared {
-		resp, err = s.get(ctx, queue, inOrder()...)
-	}
 	if err != nil {
 		return nil, 0, err
+	}
+	mayBeSeveral := resp.Count > 1 && s.layout.decode(resp.Kvs[0]).Shared
+	if mayBeSeveral {
+		resp, err = s.get(ctx, queue, inOrder()...)
+		if err != nil {
+			return nil, 0, err
+		}
 	}
 	holders = Holders(s.layout.decodeAll(resp.Kvs))
 	return holders, int(resp.Count) - len(holders), nil
@@ -64,7 +68,7 @@ func (s *Store) FirstRevisions(ctx context.Context, locks []string) ([]uint64, e
 func Holders(entries []Entry) []Entry {
 	slices.SortFunc(entries, func(a, b Entry) int { return cmp.Compare(a.Revision, b.Revision) })
 	if writer := slices.IndexFunc(entries, func(e Entry) bool { return !e.Shared }); writer >= 0 {
-		return entries[:max(writer, 1)]
+		return entries[:max(writer, 1)] // the readers ahead of it, or else the writer alone
 	}
 	return entries
 }

@@ -100,7 +100,8 @@ type Entry struct {
 func (l layout) decode(kv *mvccpb.KeyValue) Entry {
 	e := Entry{Key: string(kv.Key), Lease: clientv3.LeaseID(kv.Lease), Revision: kv.CreateRevision}
 	lock, suffix, _ := strings.Cut(strings.TrimPrefix(e.Key, string(l)), separator)
-	e.Lock, e.Shared = lock, strings.HasPrefix(suffix, readerMark)
+	e.Lock = lock
+	e.Shared = strings.HasPrefix(suffix, readerMark)
 	_ = json.Unmarshal(kv.Value, &e.Value) // a foreign value leaves the labels empty
 	return e
 }

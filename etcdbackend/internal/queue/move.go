@@ -8,7 +8,8 @@ import (
 
 // Successor returns the ticket that e becomes after a [Store.Move] to the given lease.
 func (s *Store) Successor(e Entry, lease clientv3.LeaseID, value Value) *Ticket {
-	e.Value, e.Lease = value, lease
+	e.Value = value
+	e.Lease = lease
 	return &Ticket{Entry: e}
 }
 
@@ -19,8 +20,11 @@ func (s *Store) Move(ctx context.Context, e Entry, t *Ticket) error {
 	resp, _, err := s.commit(ctx, s.conn.Writes, func(txn clientv3.Txn) clientv3.Txn {
 		return txn.If(e.exists()...).Then(put).Else(moved)
 	})
-	if err == nil && !resp.Succeeded && !resp.Responses[0].GetResponseTxn().GetSucceeded() {
-		return ErrGone
+	if err != nil {
+		return err
 	}
-	return err
+	if resp.Succeeded || nestedSucceeded(resp) { // this copy has moved it, or an earlier one
+		return nil
+	}
+	return ErrGone
 }

@@ -23,6 +23,16 @@ var ErrGone = errors.New("the request lost its place in the queue: it expired or
 // --max-txn-ops, which leaves room for nested operations.
 const MaxBatch = 64
 
+// Under load, operations wait for others to share a transaction. The more a delay costs, the shorter
+// the window.
+const (
+	checkWindow   = 20 * time.Millisecond // a renewal has most of a TTL to spare
+	pollWindow    = 5 * time.Millisecond  // a poll may find that a waiter's turn has come
+	removalWindow = time.Millisecond      // the caller and the next holder wait for a removal
+	// directRemovals is how many concurrent removals are sent without a window.
+	directRemovals = 8
+)
+
 // Store reads and changes the queues under one prefix. Its methods, except Check, retry through
 // short outages.
 type Store struct {
@@ -42,9 +52,10 @@ func NewStore(kv clientv3.KV, conn *rpc.Conn, prefix string) *Store {
 	reads := func(lane *rpc.Lane, window time.Duration) *rpc.Batcher[string, reply] {
 		return &rpc.Batcher[string, reply]{Lane: lane, Size: MaxBatch, Direct: 1, Window: window, Attempt: s.mergedReads}
 	}
-	s.checks, s.polls = reads(conn.Checks, 20*time.Millisecond), reads(conn.Reads, 5*time.Millisecond)
+	s.checks = reads(conn.Checks, checkWindow)
+	s.polls = reads(conn.Reads, pollWindow)
 	s.removals = &rpc.Batcher[operation, reply]{
-		Lane: conn.Releases, Size: MaxBatch, Direct: 8, Window: time.Millisecond, Attempt: s.merged,
+		Lane: conn.Releases, Size: MaxBatch, Direct: directRemovals, Window: removalWindow, Attempt: s.merged,
 	}
 	return s
 }
@@ -87,9 +98,15 @@ func (p Position) Granted() bool { return p.Ahead.Key == "" }
 func (p Position) Next() bool { return p.Ahead.Key == p.Holder.Key }
 
 // Join appends t to its queue, unless it is already there, and sets t.Revision. With onlyIfFree it
-// joins only if that grants it the lock.
+// joins only if that grants it the lock. It is one transaction:
+//
+//	if t has no rival and no entry: put t, which is granted
+//	else if t has no entry:         read the first entry and the newest rival; put t unless onlyIfFree
+//	else:                           read the whole queue, because an earlier copy has put t
 func (s *Store) Join(ctx context.Context, t *Ticket, onlyIfFree bool) (Position, error) {
-	queue, rivals, put := s.layout.queue(t.Lock), s.layout.rivals(t.Entry), t.put()
+	queue := s.layout.queue(t.Lock)
+	rivals := s.layout.rivals(t.Entry)
+	put := t.put()
 	free := []clientv3.Cmp{rivals.empty()}
 	if t.Shared { // a reader is not among its own rivals
 		free = append(free, absent(t.Key))
@@ -109,13 +126,15 @@ func (s *Store) Join(ctx context.Context, t *Ticket, onlyIfFree bool) (Position,
 	if err != nil {
 		return Position{}, err
 	}
-	if resp.Succeeded || !onlyIfFree && resp.Responses[0].GetResponseTxn().GetSucceeded() {
+	queuedBehind := !onlyIfFree && nestedSucceeded(resp)
+	if resp.Succeeded || queuedBehind {
 		t.Revision = resp.Header.Revision
 	}
 	ahead := keysRead(resp.Responses...)
 	for i, kv := range ahead {
 		if string(kv.Key) == t.Key { // an earlier copy has created it
-			t.Revision, ahead = kv.CreateRevision, ahead[:i]
+			t.Revision = kv.CreateRevision
+			ahead = ahead[:i]
 			break
 		}
 	}
@@ -125,7 +144,8 @@ func (s *Store) Join(ctx context.Context, t *Ticket, onlyIfFree bool) (Position,
 // Promote returns the position of a waiting ticket, or [ErrGone]. If the ticket is granted, Promote
 // also records the time in its entry. It is a write that reads all of the ticket's rivals.
 func (s *Store) Promote(ctx context.Context, t *Ticket) (Position, error) {
-	rivals, put := s.layout.rivals(t.Entry), t.put()
+	rivals := s.layout.rivals(t.Entry)
+	put := t.put()
 	alone := append(t.exists(), rivals.empty())
 	granted := append(t.exists(), rivals.noneBefore(t.Revision))
 	locate := []clientv3.Op{
@@ -142,11 +162,12 @@ func (s *Store) Promote(ctx context.Context, t *Ticket) (Position, error) {
 	switch {
 	case err != nil:
 		return Position{}, err
-	case resp.Succeeded || resp.Responses[0].GetResponseTxn().GetSucceeded():
+	case resp.Succeeded || nestedSucceeded(resp): // t is granted
 		return s.position(resp, t, nil), nil
 	}
 	kvs := keysRead(resp.Responses...)
-	if len(kvs) == 0 || string(kvs[0].Key) != t.Key || !t.in(kvs[:1]) {
+	keyExists := len(kvs) > 0 && string(kvs[0].Key) == t.Key
+	if !keyExists || !t.in(kvs[:1]) {
 		return Position{}, ErrGone
 	}
 	return s.position(resp, t, kvs[1:]), nil
@@ -157,8 +178,11 @@ func (s *Store) Promote(ctx context.Context, t *Ticket) (Position, error) {
 func (s *Store) position(resp *clientv3.TxnResponse, t *Ticket, ahead []*mvccpb.KeyValue) Position {
 	p := Position{Revision: resp.Header.Revision, Term: resp.Header.RaftTerm}
 	for _, kv := range slices.Backward(ahead) {
-		if e := s.layout.decode(kv); !e.Shared || !t.Shared {
-			p.Holder, p.Ahead = s.layout.decode(ahead[0]), e
+		e := s.layout.decode(kv)
+		bothReaders := e.Shared && t.Shared
+		if !bothReaders {
+			p.Ahead = e
+			p.Holder = s.layout.decode(ahead[0])
 			break
 		}
 	}
@@ -245,6 +269,11 @@ func (s *Store) send(txn clientv3.Txn) (*clientv3.TxnResponse, error) {
 		return nil, err
 	}
 	return resp, s.conn.Verify(resp.Header, nil)
+}
+
+// nestedSucceeded reports whether the first operation that ran was a transaction whose conditions held.
+func nestedSucceeded(resp *clientv3.TxnResponse) bool {
+	return len(resp.Responses) > 0 && resp.Responses[0].GetResponseTxn().GetSucceeded()
 }
 
 func absent(key string) clientv3.Cmp { return clientv3.Compare(clientv3.CreateRevision(key), "=", 0) }

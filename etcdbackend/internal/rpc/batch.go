@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/locker/locker"
+	"github.com/locker/locker/internal/pace"
 )
 
 // Batcher merges concurrent, independent operations into requests. A batch collects operations for
@@ -35,6 +36,16 @@ type batch[In, Out any] struct {
 	sealed bool // it has a slot, and counts as sent
 }
 
+// accepts reports whether n more operations may join a batch of at most limit. The caller holds
+// Batcher.mu.
+func (b *batch[In, Out]) accepts(n, limit int) bool {
+	abandoned := len(b.parts) == 0
+	if b.sealed || abandoned {
+		return false
+	}
+	return b.size+n <= limit
+}
+
 // part is one caller's share of a batch.
 type part[In, Out any] struct {
 	batch  *batch[In, Out]
@@ -46,8 +57,9 @@ type part[In, Out any] struct {
 // Do sends each operation once, and returns their results in the same order.
 func (b *Batcher[In, Out]) Do(ctx context.Context, ops ...In) []Result[Out] {
 	results := make([]Result[Out], 0, len(ops))
+	callers := b.callers.Add(1)
 	defer b.callers.Add(-1)
-	if b.callers.Add(1) <= b.Direct && len(ops) <= b.Size {
+	if callers <= b.Direct && len(ops) <= b.Size {
 		return spread(results, Send(ctx, b.Lane, b.attempt(ops)), 0, len(ops))
 	}
 	start := time.Now()
@@ -88,11 +100,13 @@ func (b *Batcher[In, Out]) join(ops []In) *part[In, Out] {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	p := &part[In, Out]{ops: ops, batch: b.open}
-	if p.batch == nil || p.batch.sealed || len(p.batch.parts) == 0 || p.batch.size+len(ops) > b.Size {
+	if p.batch == nil || !p.batch.accepts(len(ops), b.Size) {
 		gate := b.Lane.conn.gate
 		ctx, cancel := context.WithCancel(gate.Context())
 		p.batch = &batch[In, Out]{cancel: cancel, done: make(chan struct{})}
-		if !gate.Go(func(context.Context) { b.run(ctx, p.batch, len(ops) < b.Size) }) {
+		hasRoom := len(ops) < b.Size
+		started := gate.Go(func(context.Context) { b.run(ctx, p.batch, hasRoom) })
+		if !started {
 			p.result.Err = locker.ErrClosed
 			close(p.batch.done)
 			return p
@@ -119,11 +133,12 @@ func (b *Batcher[In, Out]) abandon(p *part[In, Out]) (copies int) {
 	return 0
 }
 
+// run sends a batch, after the Window if collect is set, and gives its parts the result.
 func (b *Batcher[In, Out]) run(ctx context.Context, next *batch[In, Out], collect bool) {
 	defer close(next.done)
 	defer next.cancel()
 	if collect {
-		Sleep(ctx, b.Window)
+		pace.Sleep(ctx, b.Window)
 	}
 	result := send(ctx, b.Lane, func() Attempt[[]Out] { return b.attempt(b.seal(next)) })
 	b.mu.Lock()
@@ -140,7 +155,8 @@ func (b *Batcher[In, Out]) seal(next *batch[In, Out]) (ops []In) {
 	defer b.mu.Unlock()
 	next.sealed = true
 	for _, p := range next.parts {
-		p.offset, ops = len(ops), append(ops, p.ops...)
+		p.offset = len(ops)
+		ops = append(ops, p.ops...)
 	}
 	return ops
 }

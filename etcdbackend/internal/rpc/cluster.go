@@ -10,10 +10,18 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 
 	"github.com/locker/locker"
+	"github.com/locker/locker/internal/pace"
 )
 
-// surveyTimeout is how long a survey waits for an endpoint.
-const surveyTimeout = time.Second
+const (
+	// surveyTimeout is how long a survey waits for an endpoint.
+	surveyTimeout = pace.Silence
+	// surveyInterval separates the surveys while the endpoints belong to several clusters. Each one
+	// dials every endpoint, but no lock is granted until one succeeds.
+	surveyInterval = time.Second
+	// confirmingSurveys is how many surveys must agree that the cluster was replaced.
+	confirmingSurveys = 20
+)
 
 var errOtherCluster = fmt.Errorf("%w: an endpoint belongs to another etcd cluster than at first; "+
 	"list the members of one cluster only", locker.ErrUnavailable)
@@ -30,18 +38,29 @@ func (c *Conn) Verify(header *pb.ResponseHeader, err error) error {
 
 // noteOtherCluster makes Mixed fail until the endpoints belong to one cluster again.
 func (c *Conn) noteOtherCluster() {
-	if !c.mixed.Swap(true) {
-		c.gate.Go(func(ctx context.Context) {
-			for Sleep(ctx, surveyTimeout) && !c.settle(ctx) { // the condition does the work
-			}
-			c.mixed.Store(false)
-		})
+	alreadyMixed := c.mixed.Swap(true)
+	if alreadyMixed {
+		return
 	}
+	c.gate.Go(func(ctx context.Context) {
+		for pace.Sleep(ctx, surveyInterval) {
+			settled := c.settle(ctx)
+			if settled {
+				break
+			}
+		}
+		c.mixed.Store(false)
+	})
 }
 
 // sameCluster reports whether id is that of the cluster in use, or 0, as in grpc-proxy's own replies.
+// The first ID that it sees becomes that of the cluster in use.
 func (c *Conn) sameCluster(id uint64) bool {
-	return id == 0 || c.clusterID.Load() == id || c.clusterID.CompareAndSwap(0, id) || c.clusterID.Load() == id
+	if id == 0 || c.clusterID.Load() == id {
+		return true
+	}
+	first := c.clusterID.CompareAndSwap(0, id)
+	return first || c.clusterID.Load() == id // a concurrent reply may just have stored the same ID
 }
 
 // Mixed returns an error from the first reply of another cluster until a survey finds none. No lock
@@ -57,7 +76,8 @@ func (c *Conn) Mixed() error {
 // the same other cluster, the cluster was replaced, and settle accepts the new one.
 func (c *Conn) settle(ctx context.Context) bool {
 	ids := slices.Compact(c.clusterIDs(ctx))
-	if len(ids) == 1 && !c.sameCluster(ids[0]) && c.alwaysFinds(ctx, ids) {
+	seemsReplaced := len(ids) == 1 && !c.sameCluster(ids[0])
+	if seemsReplaced && c.alwaysFinds(ctx, ids) {
 		c.clusterID.Store(ids[0])
 	}
 	return c.agree(ids)
@@ -66,7 +86,7 @@ func (c *Conn) settle(ctx context.Context) bool {
 // alwaysFinds reports whether many surveys have the same result. Behind a load balancer, each one
 // reaches only one member, which may be the only one that has left the cluster.
 func (c *Conn) alwaysFinds(ctx context.Context, ids []uint64) bool {
-	for range 20 {
+	for range confirmingSurveys {
 		if !slices.Equal(ids, slices.Compact(c.clusterIDs(ctx))) {
 			return false
 		}

@@ -52,9 +52,14 @@ type Conn struct {
 // NewConn returns a Conn for a client that has a gRPC connection.
 func NewConn(client *clientv3.Client) *Conn {
 	c := &Conn{client: client, gate: backend.NewGate()}
-	c.Renewals, c.Checks, c.Releases = c.newLane(32), c.newLane(16), c.newLane(32)
-	c.Grants, c.Writes = c.newLane(64), c.newLane(128)
-	c.WaitKeepalives, c.Reads, c.Revocations = c.newLane(16), c.newLane(16), c.newLane(32)
+	c.Renewals = c.newLane(32)
+	c.Checks = c.newLane(16)
+	c.Releases = c.newLane(32)
+	c.Grants = c.newLane(64)
+	c.Writes = c.newLane(128)
+	c.WaitKeepalives = c.newLane(16)
+	c.Reads = c.newLane(16)
+	c.Revocations = c.newLane(32)
 	return c
 }
 

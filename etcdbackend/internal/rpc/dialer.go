@@ -11,6 +11,9 @@ import (
 // own pings need at least 13 s, by which time locks with the default TTL are lost.
 const redialAfter = 5 * time.Second
 
+// tcpKeepAlive is short enough to keep a NAT from forgetting an idle connection.
+const tcpKeepAlive = 30 * time.Second
+
 // Dialer makes a client's connections, and closes those that go silent. gRPC then connects again,
 // and uses the other members meanwhile.
 type Dialer struct {
@@ -23,7 +26,7 @@ type Dialer struct {
 func (d *Dialer) DialContext(ctx context.Context, network, addr string) (net.Conn, error) {
 	dial := d.Dial
 	if dial == nil {
-		dial = (&net.Dialer{KeepAlive: 30 * time.Second}).DialContext
+		dial = (&net.Dialer{KeepAlive: tcpKeepAlive}).DialContext
 	}
 	conn, err := dial(ctx, network, addr)
 	if err != nil {
@@ -46,7 +49,8 @@ func (d *Dialer) overdue(sent time.Time) {
 	for key := range d.open.Range {
 		c := key.(*watchedConn)
 		c.mu.Lock()
-		if c.limit == nil && !c.written.Before(sent) {
+		mayCarry := !c.written.Before(sent)
+		if mayCarry && c.limit == nil {
 			c.limit = time.AfterFunc(redialAfter-time.Since(sent), func() { _ = c.Close() })
 		}
 		c.mu.Unlock()
@@ -76,7 +80,8 @@ func (c *watchedConn) Read(p []byte) (int, error) {
 	if c.limit != nil {
 		c.limit.Stop()
 	}
-	c.written, c.limit = time.Time{}, nil
+	c.limit = nil
+	c.written = time.Time{}
 	return n, err
 }
 

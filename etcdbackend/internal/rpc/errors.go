@@ -21,15 +21,22 @@ func transient(err error) bool {
 		return false
 	}
 	if known, ok := errors.AsType[rpctypes.EtcdError](rpctypes.Error(err)); ok {
-		if known.Code() == codes.Unavailable ||
-			errors.Is(known, rpctypes.ErrNotLeader) || errors.Is(known, rpctypes.ErrTooManyRequests) {
+		notNow := errors.Is(known, rpctypes.ErrNotLeader) || errors.Is(known, rpctypes.ErrTooManyRequests)
+		if notNow || known.Code() == codes.Unavailable {
 			return true
 		}
 	}
-	// The client library has no names for the two errors that a change of leader can cause.
-	return errors.Is(err, locker.ErrUnavailable) ||
-		status.Code(err) == codes.Unavailable && !tlsRejected(err) ||
-		strings.HasSuffix(err.Error(), "raft proposal dropped") ||
+	if errors.Is(err, locker.ErrUnavailable) {
+		return true
+	}
+	unreachable := status.Code(err) == codes.Unavailable && !tlsRejected(err)
+	return unreachable || leaderChanged(err)
+}
+
+// leaderChanged recognizes two errors that a change of leader can cause. The client library has no
+// names for them.
+func leaderChanged(err error) bool {
+	return strings.HasSuffix(err.Error(), "raft proposal dropped") ||
 		strings.HasSuffix(err.Error(), "not a primary lessor")
 }
 

@@ -6,11 +6,16 @@ import (
 	"time"
 
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+
+	"github.com/locker/locker/internal/pace"
 )
 
 const (
 	// hedgeDelay is how long a member may stay silent before the request also goes to the next one.
 	hedgeDelay = 300 * time.Millisecond
+	// overdueAfter is when a copy without a reply is reported to the Dialer. The report must precede
+	// a hedge, whose reply would cancel that copy.
+	overdueAfter = hedgeDelay / 2
 	// maxCopies limits the copies of one request. All requests share one round-robin balancer, so
 	// several copies may reach the same member.
 	maxCopies = 10
@@ -73,8 +78,9 @@ func send[T any](ctx context.Context, l *Lane, prepare func() Attempt[T]) Result
 		return Result[T]{Err: l.conn.unanswered(ctx, start)}
 	}
 	defer f.release()
-	attempt, results := prepare(), make(chan Result[T], maxCopies)
-	sent, returned, refused := 0, 0, 0
+	attempt := prepare()
+	results := make(chan Result[T], maxCopies)
+	var sent, returned, refused int // copies
 	sendCopy := func() {
 		sent++
 		f.start(sent > 1, func(ctx context.Context) error {
@@ -95,7 +101,8 @@ func send[T any](ctx context.Context, l *Lane, prepare func() Attempt[T]) Result
 	for {
 		select {
 		case r := <-results:
-			if returned++; rejected(r.Err) {
+			returned++
+			if rejected(r.Err) {
 				refused++
 			}
 			if returned == sent || !transient(r.Err) {
@@ -103,11 +110,12 @@ func send[T any](ctx context.Context, l *Lane, prepare func() Attempt[T]) Result
 				return r
 			}
 		case <-timer.C:
-			if sent < maxCopies && !f.responding.Load() && len(l.conn.client.Endpoints()) > 1 {
+			if sent < maxCopies && f.worthHedge() {
 				budget = l.hedges
 			}
 		case budget <- struct{}{}:
-			if budget = nil; ctx.Err() == nil {
+			budget = nil
+			if ctx.Err() == nil {
 				sendCopy()
 				timer.Reset(hedgeDelay)
 			}
@@ -155,8 +163,15 @@ func (l *Lane) admit(ctx context.Context) *flight {
 	return f
 }
 
+// worthHedge reports whether no member is replying, and another one could.
+func (f *flight) worthHedge() bool {
+	return !f.responding.Load() && len(f.lane.conn.client.Endpoints()) > 1
+}
+
+// release ends one user's part in the flight. The last one frees the slot.
 func (f *flight) release() {
-	if f.users.Add(-1) == 0 {
+	users := f.users.Add(-1)
+	if users == 0 {
 		f.finish()
 	}
 }
@@ -167,19 +182,26 @@ func (f *flight) start(hedge bool, run func(context.Context) error) {
 	go func() {
 		defer f.release()
 		c := &Copy{Hedge: hedge, flight: f, sent: time.Now()}
-		// Half the delay, so that the report precedes a hedge, which would cancel this copy.
-		overdue := time.AfterFunc(hedgeDelay/2, func() { f.lane.conn.dialer.Load().overdue(c.sent) })
+		overdue := time.AfterFunc(overdueAfter, func() { f.lane.conn.dialer.Load().overdue(c.sent) })
 		err := run(context.WithValue(f.ctx, copyKey{}, c))
 		overdue.Stop()
-		if err == nil || rejected(err) && !transient(err) {
+		if answered(err) {
 			c.Responding()
 		}
 		if transient(err) {
-			Sleep(f.ctx, coolDown)
+			pace.Sleep(f.ctx, coolDown)
 		} else {
 			f.cancel()
 		}
 	}()
+}
+
+// answered reports whether a copy's result shows a member that works: a reply, or a final refusal.
+func answered(err error) bool {
+	if err == nil {
+		return true
+	}
+	return rejected(err) && !transient(err)
 }
 
 // Copy is one copy of a request.
@@ -199,7 +221,8 @@ func CopyOf(ctx context.Context) *Copy { return ctx.Value(copyKey{}).(*Copy) }
 func (c *Copy) Responding() {
 	l := c.flight.lane
 	c.flight.responding.Store(true)
-	if time.Since(c.sent) < hedgeDelay {
+	prompt := time.Since(c.sent) < hedgeDelay
+	if prompt { // it restores the lane's budget of hedges
 		for range len(l.hedges) {
 			select {
 			case <-l.hedges:

@@ -4,21 +4,22 @@ import (
 	"cmp"
 	"context"
 	"fmt"
-	"math/rand/v2"
 	"time"
 
 	"github.com/locker/locker"
+	"github.com/locker/locker/internal/pace"
 )
 
 const (
 	// Timeout bounds a call, including its retries. It outlasts an election.
 	Timeout = 10 * time.Second
-	// silentAfter is how long an interrupted call must have waited for the server to count as
-	// unavailable.
-	silentAfter = time.Second
 	// maxStaleTokens is how often a call is repeated after its auth token was refused.
 	maxStaleTokens = 2
 )
+
+// retryBackoff is the least pause before a retry, and half the longest. It stays well below the time
+// of an election, so that a call goes on soon after one.
+var retryBackoff = pace.Backoff{Min: 20 * time.Millisecond, Max: 160 * time.Millisecond}
 
 // Do is [Send] within [Retry].
 func Do[T any](ctx context.Context, l *Lane, attempt Attempt[T]) Result[T] {
@@ -32,7 +33,7 @@ func Retry[T any](ctx context.Context, try func(context.Context) Result[T]) Resu
 	defer cancel()
 	var outage error // the latest transient error
 	copies, staleTokens := 0, 0
-	for delay := 20 * time.Millisecond; ; delay = min(2*delay, 160*time.Millisecond) {
+	for retry := 0; ; retry++ {
 		r := try(ctx)
 		r.Copies += copies
 		repeatable := transient(r.Err)
@@ -46,10 +47,15 @@ func Retry[T any](ctx context.Context, try func(context.Context) Result[T]) Resu
 		case ctx.Err() != nil:
 			r.Err = cmp.Or(outage, r.Err)
 			return r
-		case !repeatable || !Sleep(ctx, delay+rand.N(delay)):
+		case !repeatable:
 			return r
 		}
-		outage, copies = r.Err, r.Copies
+		delay := retryBackoff.Delay(retry)
+		if !pace.Sleep(ctx, pace.Between(delay, 2*delay)) {
+			return r
+		}
+		outage = r.Err
+		copies = r.Copies
 	}
 }
 
@@ -58,7 +64,7 @@ func (c *Conn) unanswered(ctx context.Context, start time.Time) error {
 	if err := c.Err(); err != nil {
 		return err
 	}
-	if waited := time.Since(start); waited >= silentAfter {
+	if waited := time.Since(start); waited >= pace.Silence {
 		return fmt.Errorf("%w: no reply for %v", locker.ErrUnavailable, waited.Round(time.Second))
 	}
 	return cmp.Or(ctx.Err(), locker.ErrClosed)
@@ -70,15 +76,4 @@ func ended(ctx context.Context) bool {
 		<-ctx.Done()
 	}
 	return ctx.Err() != nil
-}
-
-// Sleep pauses for d or until ctx ends. It reports whether ctx is still live.
-func Sleep(ctx context.Context, d time.Duration) bool {
-	timer := time.NewTimer(d)
-	defer timer.Stop()
-	select {
-	case <-timer.C:
-	case <-ctx.Done():
-	}
-	return ctx.Err() == nil
 }

@@ -66,7 +66,8 @@ collect:
 			}
 			known[id.endpoint] = id.cluster
 			took := time.Since(began)
-			timer.Reset(min(waitForOthers(len(known), len(endpoints), took), limit-took))
+			wait := waitForOthers(len(known), len(endpoints), took)
+			timer.Reset(min(wait, limit-took))
 		case <-timer.C:
 			break collect
 		case <-ctx.Done():

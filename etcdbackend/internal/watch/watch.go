@@ -11,10 +11,11 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"google.golang.org/grpc/metadata"
 
-	"github.com/locker/locker/etcdbackend/internal/rpc"
+	"github.com/locker/locker/internal/pace"
 )
 
-// restartDelay is the pause before a failed watch is created again.
+// restartDelay is the pause before a failed watch is created again. It keeps the load low while a
+// member refuses watches.
 const restartDelay = 100 * time.Millisecond
 
 // Watcher creates watches on a shared stream.
@@ -39,11 +40,12 @@ func (w *Watcher) Run(ctx context.Context, key string, handle Handler, opts ...c
 	for ctx.Err() == nil {
 		stream := w.stream.Load()
 		tagged := metadata.AppendToOutgoingContext(ctx, "locker-stream", strconv.FormatInt(stream, 10))
-		if created := w.watch(tagged, key, handle, opts); !created && ctx.Err() == nil {
+		created := w.watch(tagged, key, handle, opts)
+		if !created && ctx.Err() == nil {
 			// A stream whose auth token has expired stays open but refuses new watches.
 			w.stream.CompareAndSwap(stream, stream+1)
 		}
-		rpc.Sleep(ctx, restartDelay)
+		pace.Sleep(ctx, restartDelay)
 	}
 }
 

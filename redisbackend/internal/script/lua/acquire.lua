@@ -2,7 +2,8 @@
 return serve_unless_full(function(ttl, label, mode)
   local lock = load()
 
-  if redis.call('GET', tombstone(me)) or lock.id == me and not lock.held then
+  local lease_ended = lock.id == me and not lock.held
+  if redis.call('GET', tombstone(me)) or lease_ended then
     return reply('finished')
   elseif lock.id == me then -- a retry
     lock.ends = now + ttl
@@ -13,5 +14,6 @@ return serve_unless_full(function(ttl, label, mode)
   elseif not bury(lock, 'lost') then
     return reply('undeclared', 0, {id = lock.id})
   end
-  return grant(lock, mode, math.max(now, lock.token + 1), now + ttl, label)
+  local token = math.max(now, lock.token + 1) -- it increases even if the clock was set back
+  return grant(lock, mode, token, now + ttl, label)
 end)

@@ -12,18 +12,28 @@ local function is_at_front()
   return all
 end
 
+-- Reports whether the queue lets the request pass. It may drop waiters that are dead or silent.
+local function may_pass_queue(lock, mode)
+  return not has_queue(lock, mode) or is_at_front() or is_my_turn(lock, mode)
+end
+
 return serve_unless_full(function(ttl, label, mode)
   local lock = load()
   member = readers.member()
-  local shared, queue = readers.hold(lock), has_queue(lock, mode)
+  local shared = readers.hold(lock)
+  local queue = has_queue(lock, mode)
   local ends = readers.ends(me)
+  local was_granted = ends > 0
+  local still_holds = shared and ends > now
+  local lease_ended = was_granted and not still_holds
+  local writer_holds = lock.held and not shared
 
-  if redis.call('GET', tombstone(me)) or ends > 0 and (ends <= now or not shared) then
+  if redis.call('GET', tombstone(me)) or lease_ended then
     return reply('finished')
-  elseif ends > 0 then -- a retry
+  elseif was_granted then -- a retry
     readers.renew(lock, now + ttl)
     return reply('ok', readers.by_id(me).token)
-  elseif lock.held and not shared or queue and not is_at_front() and not is_my_turn(lock, mode) then
+  elseif writer_holds or not may_pass_queue(lock, mode) then
     return refuse(lock, mode)
   elseif not bury(lock, 'lost') then
     return reply('undeclared', 0, {id = lock.id})

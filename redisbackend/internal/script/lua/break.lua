@@ -13,7 +13,10 @@ return serve(function(token)
     readers.drop(lock, reader, 'lost', millis(TOMBSTONE_TTL))
     publish('lost', reader.id .. ' ' .. reader.channel)
     return reply('ok')
-  elseif not lock.held or lock.id ~= me and lock.token ~= tonumber(token) then
+  end
+
+  local matches = lock.id == me or lock.token == tonumber(token)
+  if not lock.held or not matches then
     return reply('lost')
   elseif lock.id ~= me and not declared(lock.id) then
     return reply('undeclared', 0, {id = lock.id})
@@ -22,7 +25,11 @@ return serve(function(token)
   -- This write comes first because it fails during a migration, and scripts do not roll back.
   redis.call('SET', tombstone(lock.id), 'lost', 'PX', millis(TOMBSTONE_TTL))
   local holder = lock.id .. ' ' .. lock.channel
-  lock.ends, lock.since, lock.id, lock.channel, lock.label = 0, now, NOBODY, BURIED, ''
+  lock.ends = 0
+  lock.since = now
+  lock.id = NOBODY
+  lock.channel = BURIED
+  lock.label = ''
   save(lock)
   publish('lost', holder)
   publish('wake', lock.head)

@@ -92,7 +92,9 @@ end
 local function bury(lock, if_expired)
   -- Earlier releases offer the lock to a waiter, which queues again if it misses the offer.
   local offered = lock.ends > 0 and lock.since > 0
-  if lock.channel == BURIED or lock.id == me or offered or now - freed_at(lock) > TOMBSTONE_TTL then
+  local buried = lock.channel == BURIED
+  local long_ago = now - freed_at(lock) > TOMBSTONE_TTL
+  if buried or lock.id == me or offered or long_ago then
     return true
   elseif not declared(lock.id) then
     return false
@@ -110,8 +112,12 @@ local function grant(lock, mode, token, ends, label)
     dequeue(member)
     lock.head = first_waiter()
   end
-  lock.token, lock.ends, lock.since = token, ends, 0
-  lock.id, lock.channel, lock.label = me, channel, label
+  lock.token = token
+  lock.ends = ends
+  lock.since = 0
+  lock.id = me
+  lock.channel = channel
+  lock.label = label
   save(lock)
   return reply('ok', token)
 end

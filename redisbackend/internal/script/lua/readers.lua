@@ -22,7 +22,8 @@ end
 
 -- Reports whether the readers in the set hold the lock.
 function readers.hold(lock)
-  if not lock.held or string.sub(lock.id, 1, #GROUP) ~= GROUP or #lock.id <= 36 then
+  local is_group = #lock.id > 36 and string.sub(lock.id, 1, #GROUP) == GROUP
+  if not lock.held or not is_group then
     return false
   end
   local listed = redis.call('ZSCORE', roster(), ' ' .. lock.id)
@@ -81,11 +82,15 @@ end
 local function settle(lock)
   local covered, id, ends = lock.covers, readers.last()
   if ends > now then
-    lock.ends, lock.label = ends, readers.by_id(id).label
+    lock.ends = ends
+    lock.label = readers.by_id(id).label
     save(lock)
     follow(lock, covered)
   else
-    lock.ends, lock.since, lock.id, lock.label = 0, now, NOBODY, ''
+    lock.ends = 0
+    lock.since = now
+    lock.id = NOBODY
+    lock.label = ''
     save(lock)
     readers.clear()
   end
@@ -120,12 +125,18 @@ end
 
 -- Adds the request to the group, or founds one if the lock is free.
 function readers.add(lock, ends, label)
-  local token, covered, founds = math.max(now, lock.token + 1), lock.covers, not lock.held
+  local token = math.max(now, lock.token + 1)
+  local covered = lock.covers
+  local founds = not lock.held
   if founds then
-    lock.id, lock.channel, lock.since, lock.ends = GROUP .. digits(token), BURIED, 0, 0
+    lock.id = GROUP .. digits(token)
+    lock.channel = BURIED
+    lock.since = 0
+    lock.ends = 0
   end
   if ends > lock.ends then
-    lock.ends, lock.label = ends, label
+    lock.ends = ends
+    lock.label = label
   end
   lock.token = token
   save(lock) -- first, so that a server that is out of memory refuses it

@@ -5,11 +5,14 @@ return serve_unless_full(function(ends, label, token, quarantine, serve_by)
 
   -- A vote that merely expired on this server may be restored.
   local outcome = redis.call('GET', tombstone(me))
-  if outcome and outcome ~= 'expired' or lock.id == me and lock.ends == 0 then
+  local ended = outcome and outcome ~= 'expired'
+  local released = lock.id == me and lock.ends == 0
+  local quarantined = not intact or now < intact + quarantine
+  if ended or released then
     return reply('finished')
   elseif now >= ends or now > serve_by then
     return reply('late')
-  elseif lock.held or not intact or now < intact + quarantine then
+  elseif lock.held or quarantined then
     return reply('skipped')
   elseif not bury(lock, 'expired') then
     return reply('undeclared', 0, {id = lock.id})

@@ -16,10 +16,15 @@ return serve_unless_full(function(ttl, label, mode, attempt, arrival, quarantine
   local lock = load()
   if lock.id == me then
     local previous = attempt_of(lock)
-    if lock.ends == 0 or previous > attempt or previous == attempt and not lock.held then
-      return reply('finished') -- released, or a late copy
+    local released = lock.ends == 0
+    local superseded = previous > attempt
+    local expired = previous == attempt and not lock.held
+    if released or superseded or expired then -- this is a late copy
+      return reply('finished')
     elseif lock.held then
-      lock.ends, lock.channel, lock.label = now + ttl, channel, label
+      lock.ends = now + ttl
+      lock.channel = channel
+      lock.label = label
       save(lock)
       return reply('ok', lock.token)
     end
@@ -32,6 +37,8 @@ return serve_unless_full(function(ttl, label, mode, attempt, arrival, quarantine
 
   -- A token whose state has expired is older than TOMBSTONE_TTL. A token lost with the server's data
   -- is below the end of the quarantine, which is longer than the servers' clocks differ.
-  local floor = math.max(lock.exists and lock.token or now - TOMBSTONE_TTL, intact + quarantine)
-  return grant(lock, mode, math.max(attempt, floor + 1), now + ttl, label)
+  local last_token = lock.exists and lock.token or now - TOMBSTONE_TTL
+  local floor = math.max(last_token, intact + quarantine)
+  local token = math.max(attempt, floor + 1)
+  return grant(lock, mode, token, now + ttl, label)
 end)

@@ -2,14 +2,19 @@
 return serve(function(mode, attempt, arrival)
   local lock = load()
 
-  if not lock.held or lock.id ~= me or attempt_of(lock) > tonumber(attempt) then
+  local holds = lock.held and lock.id == me
+  if not holds or attempt_of(lock) > tonumber(attempt) then
     return reply('skipped')
   end
   if mode ~= 'once' then
     enqueue(arrival)
     lock.head = first_waiter()
   end
-  lock.ends, lock.since, lock.id, lock.channel, lock.label = 0, now, NOBODY, BURIED, ''
+  lock.ends = 0
+  lock.since = now
+  lock.id = NOBODY
+  lock.channel = BURIED
+  lock.label = ''
   save(lock)
   if lock.head ~= member then
     publish('wake', lock.head)

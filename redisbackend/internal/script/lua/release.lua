@@ -4,9 +4,11 @@ local full = out_of_memory()
 return serve(function(kind)
   local lock = load()
   local shared = readers and readers.hold(lock)
-  local holds = lock.held and lock.id == me or shared and readers.ends(me) > now
+  local holds_alone = lock.held and lock.id == me
+  local holds_shared = not holds_alone and shared and readers.ends(me) > now
+  local holds = holds_alone or holds_shared
   if readers and not holds and redis.call('ZSCORE', order, readers.member()) then
-    member = readers.member()
+    member = readers.member() -- it waits as a reader
   end
   local late = kind == 'late' or kind == 'withdraw'
   local keep = millis(late and LATE_TOMBSTONE_TTL or TOMBSTONE_TTL)
@@ -16,7 +18,8 @@ return serve(function(kind)
   if full then
     ignore_maxmemory()
   end
-  if kind ~= 'plain' and (not holds or lock.head ~= '') then
+  local queue_is_empty = holds and lock.head == '' -- only a holder knows that the state was not lost
+  if kind ~= 'plain' and not queue_is_empty then
     dequeue(member)
     update_head(lock)
   end
@@ -30,16 +33,23 @@ return serve(function(kind)
     if type(stored) == 'table' and stored.ok then
       lock.channel = BURIED
     end
-    lock.ends, lock.since, lock.label = 0, now, ''
+    lock.ends = 0
+    lock.since = now
+    lock.label = ''
     save(lock)
     publish('wake', lock.head)
     return reply('ok')
   end
 
-  local done = kind == 'withdraw' or lock.id == me and lock.ends == 0
+  -- The request does not hold the lock. A withdrawal succeeds all the same, and so does a repeat.
+  local released_before = lock.id == me and lock.ends == 0
+  local done = kind == 'withdraw' or released_before
   local outcome = redis.call('GET', tombstone(me))
   if not outcome and not may_bury then
-    return reply(kind == 'withdraw' and 'full' or done and 'ok' or 'lost')
+    if kind == 'withdraw' then
+      return reply('full')
+    end
+    return reply(done and 'ok' or 'lost')
   elseif not outcome or outcome == 'expired' then
     redis.call('SET', tombstone(me), done and 'done' or 'lost', 'PX', keep)
   elseif late then
@@ -50,5 +60,6 @@ return serve(function(kind)
   elseif shared and lock.head ~= '' then
     readers.wake() -- this request may have held them back
   end
-  return reply((done or outcome == 'done') and 'ok' or 'lost')
+  local succeeded = done or outcome == 'done'
+  return reply(succeeded and 'ok' or 'lost')
 end)

@@ -56,7 +56,7 @@ func (b *Backend) wakeCollector() {
 }
 
 // scansPerWrite is how many scans follow a write. They are half a retention period apart, so the last
-// one finds that record old enough to delete.
+// one finds a released record old enough to delete.
 const scansPerWrite = 3
 
 // run deletes unused records until ctx is done. It pauses once this Backend's last write is old

@@ -14,7 +14,7 @@ import (
 
 // A notice tells a process that keeps retaking a key that another one is waiting; see turn.go. It is a
 // record of its own, so that the lock's record is written only by its holders. It has no TTL, so
-// every release of this package treats it as a free key, leaves it out of List and deletes it in time.
+// every version of this package treats it as a free key, leaves it out of List and deletes it in time.
 // Its Holder is the token of the grant that the waiter saw last.
 //
 // Writes can be costly. A waiter therefore posts a notice only after it has been overtaken, and the

@@ -5,8 +5,8 @@ import (
 	"time"
 )
 
-// maxSilentPolls is maxSilence in poll intervals. By default it exceeds the time between a Client's
-// renewals, so the stream of a held lock is never silent for that long.
+// maxSilentPolls is maxSilence in poll intervals. With the default poll interval and TTL, that exceeds
+// the time between a Client's renewals, so the stream of a held lock is not silent for that long.
 const maxSilentPolls = 20
 
 // maxSilence is how long a waiter trusts a stream that delivers nothing.

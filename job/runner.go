@@ -263,8 +263,7 @@ func (r *runner) write(ctx context.Context) error {
 	return err
 }
 
-// recordBackoff spaces the attempts to reach a record. Its delays are longer than a waiter's,
-// because nobody else can take the lock meanwhile.
+// recordBackoff spaces the attempts to reach a record during an outage.
 var recordBackoff = pace.Backoff{Min: 100 * time.Millisecond, Max: 2 * time.Second}
 
 // retry calls access once, and again during an outage while ctx is not done and the lock is valid.

@@ -25,8 +25,9 @@ const (
 // tryFirst makes a request's first attempt, which yields to waiters on the server.
 func (b *Backend) tryFirst(ctx context.Context, r *request) error { return b.try(ctx, r, false) }
 
-// try makes one attempt on a shared session, without waiting on the server. If queued is true, the
-// request has waited its turn, and does not yield to other waiters.
+// try makes one attempt on a shared session, without waiting on the server. A shared session holds
+// many locks, of readers or writers. If queued is true, the request has waited its turn, and does
+// not yield to other waiters.
 //
 // The server would grant a session the same advisory lock twice, in either mode. So try sends
 // nothing while a conflicting grant of this Backend may hold the key, unless its release is sent.
@@ -200,7 +201,7 @@ func (b *Backend) receive(ctx context.Context, a attempt) error {
 	case denied && busy:
 		b.end(a.grant, nil)
 		return a.request.held()
-	case denied: // the key was free, but the sequence is gone or was set back
+	case denied: // the key was free, but the sequence was created, dropped, replaced or set back
 		b.end(a.grant, nil)
 		a.slot.RefreshTokens()
 		return errTokenSource

@@ -1,9 +1,10 @@
 // Package pgbackend implements locks on PostgreSQL 14 or later.
 //
 // A lock is a session advisory lock, and its TTL is the session's idle_session_timeout. The server
-// therefore frees the locks of a client that is dead, frozen or partitioned. A session that ends
-// for another reason, such as a broken connection, a restart or a failover, frees its locks at
-// once. Until the holder notices, only the fencing token protects its writes: see [Guard].
+// therefore frees the locks of a client that is dead, frozen or partitioned. Locks share sessions,
+// so that can take two TTLs, or the session's longest TTL. A session that ends for another reason,
+// such as a broken connection, a restart or a failover, frees its locks at once. Until the holder
+// notices, only the fencing token protects its writes: see [Guard].
 //
 // The backend opens a few connections of its own and shares them among all locks. It works behind
 // a pooler in session mode and refuses other modes. [LockTx] also works in transaction mode.
@@ -22,8 +23,9 @@
 //
 // # Tokens
 //
-// Tokens come from a sequence, which the backend creates if it may. Otherwise an administrator
-// should run:
+// Tokens come from a sequence. The backend moves it up to the server's clock, so tokens keep
+// increasing after a crash or a loss of data. It creates the sequence if it may. Otherwise an
+// administrator should run:
 //
 //	CREATE SEQUENCE public.locker_tokens INCREMENT 16 MAXVALUE 9007199254740991;
 //	GRANT USAGE, SELECT, UPDATE ON SEQUENCE public.locker_tokens TO app;
@@ -34,7 +36,8 @@
 // # Shared locks
 //
 // A reader holds the key's advisory lock in shared mode. The server lets a session that has the
-// lock pass a waiting writer, so every attempt first tests a second lock, which that writer holds.
+// lock pass a waiting writer, so every attempt first tests the key's queue lock, which that writer
+// holds.
 //
 // See https://github.com/locker/locker/blob/main/docs/postgres.md for permissions and limits.
 package pgbackend

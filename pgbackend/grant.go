@@ -27,6 +27,9 @@ import (
 //	  └───────────────────────► ended
 //	    before its token
 //
+// An attempt whose session has failed is undone even without a token. A revoked lease is also
+// released when its TTL passes.
+//
 // Three rules make this safe:
 //
 //   - The server would grant a session the same lock twice. So no attempt is sent on a shared

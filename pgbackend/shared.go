@@ -18,7 +18,7 @@ type turn uint8
 
 const (
 	// turnUnsure means that no writer was in the way. One may be between two rounds, if it is of
-	// an earlier release or has to take turns, so the attempt is delayed and yields to waiters.
+	// an earlier version or has to take turns, so the attempt is delayed and yields to waiters.
 	turnUnsure turn = iota
 	turnMissed      // the key is still busy
 	turnFirst       // the key is free, and the waiter's session holds off other requests

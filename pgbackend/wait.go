@@ -15,7 +15,7 @@ import (
 // Requests wait in short rounds. A waiting statement holds a snapshot, which blocks CREATE INDEX
 // CONCURRENTLY, and a dead waiter leaves the queue at the end of its round.
 const (
-	maxWait        = 375 * time.Millisecond  // for each of the two locks in a round
+	maxWait        = 375 * time.Millisecond  // for the queue lock, and again for the key's lock
 	minWait        = 20 * time.Millisecond   // the same when many requests take turns
 	replyMargin    = 500 * time.Millisecond  // for the network, and a busy server
 	roundTimeout   = 2*maxWait + replyMargin // then the session is presumed dead

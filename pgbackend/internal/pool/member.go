@@ -208,7 +208,7 @@ func (s *Member) maintain() bool {
 			next = untilListen
 		}
 		s.updateListen()
-	case s.slots > 0: // a statement is in flight
+	case s.slots > 0: // it is in use, but has no valid lease
 	case s.shortest >= s.idleTimeout(): // it is idle, and no lock's TTL is in effect
 		s.updateListen()
 	case idle >= s.resetAfter(): // the last lock's TTL would soon end the session

@@ -156,8 +156,10 @@ func longLeases(t *trial) {
 func (t *trial) longLease(holder contender, d time.Duration) *ledger {
 	l := t.ledger(fmt.Sprintf("A lease of %v", d))
 	t.cleanup(func() { l.release(holder) })
-	if err := l.acquire(t.ctx, holder, l.request(d)); err != nil {
+	req := l.request(d)
+	if err := l.acquire(t.ctx, holder, req); err != nil {
 		t.Logf("a TTL of %v was not checked: %v", d, err)
+		l.withdraw(holder, req.ID, err)
 	}
 	return l
 }

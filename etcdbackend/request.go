@@ -86,8 +86,8 @@ func (r *request) unlock() {
 	close(c.done)
 }
 
-// withdrawn reports whether r can no longer be granted, because a Release has begun or r has ended.
-// The caller has locked r.
+// withdrawn reports whether r can no longer be granted, because a Release has begun or r is past
+// stateHeld. It does not consult r.ended. The caller has locked r.
 func (r *request) withdrawn() bool { return r.givenUp.Load() || r.state > stateHeld }
 
 // mayHaveJoined reports whether a Join for r has taken or may still take effect, with this ticket or

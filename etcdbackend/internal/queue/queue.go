@@ -103,6 +103,8 @@ func (p Position) Next() bool { return p.Ahead.Key == p.Holder.Key }
 //	if t has no rival and no entry: put t, which is granted
 //	else if t has no entry:         read the first entry and the newest rival; put t unless onlyIfFree
 //	else:                           read the whole queue, because an earlier copy has put t
+//
+// A writer with onlyIfFree reads only the first entry in both else cases.
 func (s *Store) Join(ctx context.Context, t *Ticket, onlyIfFree bool) (Position, error) {
 	queue := s.layout.queue(t.Lock)
 	rivals := s.layout.rivals(t.Entry)

@@ -43,7 +43,7 @@ type Subscription struct {
 // Run listens until ctx ends.
 func (s Subscription) Run(ctx context.Context) {
 	retries := 0     // since the last subscription
-	refused := false // at any of them
+	refused := false // the server has refused SUBSCRIBE since the last subscription
 	for {
 		var delay time.Duration
 		switch subscribed, err := s.listen(ctx); {

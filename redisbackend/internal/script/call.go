@@ -18,11 +18,11 @@ const (
 
 // A Call is one step on one lock.
 type Call struct {
-	Script   Script
-	Keys     []string
-	Priority Priority
-	Durable  bool // the result counts only when the required replicas have confirmed it
-	Asking   bool // send ASKING first, to follow a cluster's ASK redirect
+	Script        Script
+	Keys          []string
+	Priority      Priority
+	NeedsReplicas bool // the result counts only when the required replicas have confirmed it
+	Asking        bool // send ASKING first, to follow a cluster's ASK redirect
 
 	store *Store
 	args  []string

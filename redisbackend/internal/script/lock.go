@@ -41,7 +41,7 @@ func (s *Store) Acquire(req locker.Request, mode Mode) Call {
 	if req.Shared {
 		c = c.withReaders(acquireSharedScript)
 	}
-	c.Durable = true
+	c.NeedsReplicas = true
 	return c
 }
 
@@ -54,7 +54,7 @@ func Lease(req locker.Request, token uint64, start time.Time) locker.Lease {
 // Extend renews a lease. It replies OK or Lost.
 func (s *Store) Extend(lease locker.Lease) Call {
 	c := s.call(extendScript, lease.Key, lease.ID, micros(lease.TTL)).StateOnly()
-	c.Durable = true
+	c.NeedsReplicas = true
 	c.Priority = Renewal
 	return c
 }
@@ -62,7 +62,7 @@ func (s *Store) Extend(lease locker.Lease) Call {
 // ExtendShared is like Extend for a reader.
 func (s *Store) ExtendShared(lease locker.Lease) Call {
 	c := s.call(nil, lease.Key, lease.ID, micros(lease.TTL)).withReaders(extendSharedScript)
-	c.Durable = true
+	c.NeedsReplicas = true
 	c.Priority = Renewal
 	return c
 }
@@ -72,7 +72,7 @@ func (s *Store) ExtendShared(lease locker.Lease) Call {
 func (s *Store) Transfer(from locker.Lease, to locker.Request) Call {
 	token := strconv.FormatUint(from.Token, 10)
 	c := s.call(transferScript, to.Key, to.ID, from.ID, token, micros(to.TTL), to.Holder).Declare(from.ID)
-	c.Durable = true
+	c.NeedsReplicas = true
 	c.Priority = Release
 	return c
 }

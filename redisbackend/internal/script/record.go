@@ -24,7 +24,7 @@ func (s *Store) Record(op RecordOp, rec locker.Record) Call {
 	token, seq := strconv.FormatUint(rec.Token, 10), strconv.FormatUint(rec.Seq, 10)
 	return Call{
 		Script: recordScript, Keys: []string{s.StateKey(rec.Key) + ":record"},
-		Priority: Normal, Durable: op != Read,
+		Priority: Normal, NeedsReplicas: op != Read,
 		store: s, args: []string{"", string(op), token, seq, string(rec.Value)}, alone: true,
 	}
 }

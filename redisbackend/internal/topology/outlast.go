@@ -20,7 +20,7 @@ func Outlast(ctx context.Context, r Router, call func() error) error {
 		if !transport.FailoverMayHelp(err) {
 			return err
 		}
-		// Repeating any sooner would not find a newer layout.
+		// The layout is reloaded at most once per minRefresh, so repeat no more often than that.
 		if !pace.Sleep(ctx, pace.Between(minRefresh, 2*minRefresh)) {
 			return err
 		}

@@ -102,7 +102,7 @@ func (c *conn) roundTrip(ctx context.Context, batch []*Request) {
 		if cmd.requests[0].call.Asking {
 			pipe.Do(ctx, "asking")
 		}
-		if cmd.requests[0].call.Durable {
+		if cmd.requests[0].call.NeedsReplicas {
 			replicas = c.node.cfg.Replicas
 		}
 		_ = pipe.Process(ctx, cmd) // only queues it
@@ -134,7 +134,7 @@ func (c *conn) roundTrip(ctx context.Context, batch []*Request) {
 				res.Reply, res.Err = script.ParseReply(value, i)
 			}
 			mayHaveRun := res.Err != nil && !c.spent() && !isDefinite(res.Err)
-			needsReplicas := r.call.Durable && res.Status == script.OK
+			needsReplicas := r.call.NeedsReplicas && res.Status == script.OK
 			switch {
 			case mayHaveRun:
 				res.Stray = true

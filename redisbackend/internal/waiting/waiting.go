@@ -1,7 +1,8 @@
 // Package waiting holds the polling loop of Acquire, for one server and for Redlock.
 //
 // The loop retries through an outage, because a waiter must keep its request ID to keep its place.
-// Renewals and releases leave that to the Client.
+// Releases and batched renewals leave that to the Client. In a cluster, a single Extend waits for a
+// failover; see topology.Outlast.
 package waiting
 
 import (

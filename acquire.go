@@ -147,7 +147,7 @@ func (c *Client) attempt(ctx, wait context.Context, name string, slot int, s *se
 	err = markOutage(err)
 	c.outage.record(err)
 
-	// The turn is passed on before the withdrawal, which is slow during an outage.
+	// The next request does not wait for the withdrawal, which is slow during an outage.
 	if turn {
 		backendGaveUp := silent && wait.Err() == nil
 		if backendGaveUp {
@@ -186,7 +186,8 @@ func (c *Client) takeTurn(wait context.Context, key string, s *settings) (bool, 
 	}
 }
 
-// tryTurn is takeTurn for a call that does not wait. It fails if a lock of this Client excludes the call.
+// tryTurn is takeTurn for a call that does not wait. It fails if a lock of this Client excludes
+// the call. It does not ask the server, so it also fails if that lock was broken since its last renewal.
 func (c *Client) tryTurn(key string, shared bool) (bool, error) {
 	turn, holder := c.queue.try(key, shared)
 	// If the holder expired while the process was stopped, Err ends it, which frees its turn.

@@ -46,10 +46,15 @@ func (c *callContext) end() {
 	c.cancel(nil)
 }
 
-// Err implements [context.Context].
+// Err implements [context.Context]. It is correct at once, also for a backend that gives Deadline to
+// its connection and asks Err as soon as that has timed out.
 func (c *callContext) Err() error {
-	_ = c.caller.Err() // a lock's context reads the clock here, and ends if its deadline has passed
-	c.cancelIfClosed() // the AfterFunc may not have run yet
+	callerDone := c.caller.Err() != nil // a lock's context reads the clock here, and ends if it is due
+	c.cancelIfClosed()                  // the AfterFunc may not have run yet
+	expired := !c.deadline.IsZero() && !time.Now().Before(c.deadline)
+	if callerDone || expired {
+		<-c.Done() // the cancellation is on its way
+	}
 	return c.Context.Err()
 }
 

@@ -23,10 +23,7 @@ func TestCallContext(t *testing.T) {
 		{"the call is over", func(_, _ context.CancelCauseFunc, call *callContext) { call.end() }, context.Canceled, context.Canceled},
 		{"the caller gives up", func(caller, _ context.CancelCauseFunc, _ *callContext) { caller(errForTest) }, context.Canceled, errForTest},
 		{"the client is closed", func(_, client context.CancelCauseFunc, _ *callContext) { client(ErrClosed) }, context.Canceled, ErrClosed},
-		{"its time is over", func(_, _ context.CancelCauseFunc, _ *callContext) {
-			time.Sleep(time.Second)
-			synctest.Wait()
-		}, context.DeadlineExceeded, context.DeadlineExceeded},
+		{"its time is over", func(_, _ context.CancelCauseFunc, _ *callContext) { time.Sleep(time.Second) }, context.DeadlineExceeded, context.DeadlineExceeded},
 	} {
 		for _, hasChild := range []bool{false, true} {
 			faketime.Test(t, func(t *testing.T) {

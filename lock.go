@@ -21,8 +21,8 @@ type Lock struct {
 	cancel   context.CancelCauseFunc // cancels ctx
 	entry    renewal.Entry[*Lock]    // belongs to the Client's scheduler
 
-	// mu guards the fields below. No renewal changes the lease of a lock that has ended, so the
-	// goroutine that then disposes of the lease reads it without mu.
+	// mu guards the fields below. Once the lock has ended, only the goroutine that disposes of the
+	// lease changes it, so that goroutine reads it without mu.
 	mu       sync.Mutex
 	state    lockState     // state.go shows the transitions
 	turn     bool          // the request had a turn in the Client's queue, and passTurn has not run
@@ -42,8 +42,8 @@ type Lock struct {
 
 // reportStatus is what a Lock needs to report its events.
 type reportStatus struct {
-	acquired   time.Time // when the grant arrived
-	op         Operation // the method that requested the lock; set with published
+	acquired   time.Time // when the grant arrived; Lead also resets its backoff by it
+	op         Operation // the method that requested the lock; Detach also checks it
 	published  bool      // the caller has received the lock, so its events are reported
 	lossReport sync.Once // see reportLoss
 }

@@ -44,7 +44,7 @@ type settings struct {
 	connectWait    time.Duration
 	permits        int
 	shared         bool
-	idle           bool // set by DoAll; see Lock.idle
+	idle           bool // set by DoAll; see holdTime.postponed
 	logger         *slog.Logger
 	observer       Observer
 	compensate     func(context.Context, *LostError) error

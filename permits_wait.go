@@ -218,7 +218,7 @@ func (sem *semaphore) leave(w *permitWaiter) {
 		return
 	}
 	if w.offer != noSlot {
-		sem.offer(w.offer) // takeFree drops it again if w now holds it
+		sem.offer(w.offer) // takeFree drops it again if w now holds and renews it
 	}
 	sem.wakeFirst()
 }

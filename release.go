@@ -157,7 +157,7 @@ func (c *Client) releaseLease(ctx context.Context, lease Lease, s *settings) err
 		if time.Until(deadline) <= delay {
 			return err
 		}
-		pace.Sleep(context.Background(), delay) // a release outlives its caller
+		pace.Sleep(ctx, delay)
 	}
 }
 

@@ -93,7 +93,7 @@ func (l *Lock) lose(reason Reason, now clock.Reading) {
 	})
 	l.passTurn()
 	if reason == ReasonExpired || reason == ReasonMaxHold {
-		// The server still holds the lease. Leaving it there gives the work time to stop.
+		// The server may still hold the lease. Leaving it there gives the work time to stop.
 		l.scheduleCleanup(l.expiry(), now.Mono)
 	} else {
 		l.scheduleCleanup(now.Mono, now.Mono)

@@ -79,10 +79,10 @@ func (c *Client) logLostBatches() {
 	if renewsInBatches(c.locker) {
 		return
 	}
-	for inner := unwrap(c.locker); inner != nil; inner = unwrap(inner) {
-		if renewsInBatches(inner) {
+	for outer := c.locker; outer != nil; outer = unwrap(outer) {
+		if renewsInBatches(unwrap(outer)) {
 			logger.Debug("a wrapper turns off batched renewal; forward BatchLimit and ExtendBatch",
-				"backend", c.backend(), "wrapper", fmt.Sprintf("%T", c.locker))
+				"backend", c.backend(), "wrapper", fmt.Sprintf("%T", outer))
 			return
 		}
 	}

@@ -10,7 +10,7 @@ import (
 
 // Silence is how long a request can go without a reply before the server counts as unresponsive.
 // A healthy server on another continent replies several times sooner. A call that is interrupted
-// earlier proves nothing about the server, so it does not report an outage.
+// earlier proves nothing about the server, so Acquire does not report an outage for it.
 const Silence = time.Second
 
 // Sleep waits until d has passed or ctx is done. It reports whether ctx is still live.

@@ -165,7 +165,7 @@ func (sh *shard[T]) learnFromReply(r *Request[T], now time.Time) {
 	sh.silentSince = now
 	sh.budget = min(sh.budget+retriesPerReply, retryBudget)
 
-	// The estimate rises at once, and falls by at most an eighth with each reply.
+	// The estimate rises at once, up to r.maxLatency. It falls by at most an eighth with each reply.
 	took := now.Sub(r.sent)
 	measured := min(took, r.maxLatency)
 	decayed := sh.latency * 7 / 8

@@ -1,10 +1,21 @@
 package locker
 
 import (
+	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"iter"
 	"time"
+
+	"github.com/locker/locker/internal/pace"
+)
+
+const (
+	// inspectTimeout limits one poll, so that a server that hangs is noticed.
+	inspectTimeout = 5 * time.Second
+	// defaultWatchInterval shows a new leader promptly, at one request a second for each follower.
+	defaultWatchInterval = time.Second
 )
 
 // Holding describes the current holder of a key. Token is zero if the key is free. If readers hold
@@ -18,68 +29,184 @@ type Holding struct {
 	Readers         int           // number of readers that hold the key; 0 if the lock is exclusive
 }
 
-// Inspector is for backend authors. It is an optional interface for a [Locker] that can report who
-// holds a key. [Client.Inspect] uses it.
-//
-// Client also uses it to look for a free permit. But a type that embeds a backend and changes its
-// keys inherits an Inspect that reads the wrong ones. So Client tries every slot before it refuses a
-// call, unless the Inspector has the method InspectsFor of [BatchInspector] and that returns true.
-type Inspector interface {
-	// Inspect returns the holder of key. For a free key it returns a Holding with a zero Token and
-	// no error. A key that [Request.Validate] rejects SHOULD NOT reach the server: it is free.
-	Inspect(ctx context.Context, key string) (Holding, error)
-}
-
-// Lister is for backend authors. It is an optional interface for a [Locker] that can list held keys.
-// [Client.List] uses it.
-type Lister interface {
-	// List yields, at least once and in no particular order, every key that is held throughout the
-	// iteration. It may also yield keys that are acquired or released meanwhile. It stops after an
-	// error.
-	List(ctx context.Context) iter.Seq2[Holding, error]
-}
-
-// Breaker is for backend authors. It is an optional interface for a [Locker] that can revoke a lock.
-// [Client.Break] uses it.
-type Breaker interface {
-	// Break frees held.Key if the grant with held.Token still holds it, and returns ErrLost
-	// otherwise. The holder learns of the loss at once with Capabilities.ReportsLoss, and otherwise
-	// at its next renewal. If that grant is a reader, the other readers keep the key.
-	Break(ctx context.Context, held Holding) error
-}
-
-// Reviewer is an optional interface for a [Locker] that can examine its server's configuration.
-// Backends implement it, and a program finds it with [As].
-type Reviewer interface {
-	// Review reports on the server settings that affect locks. It changes none of them.
-	// A setting that the server does not reveal is a finding, not an error.
-	Review(ctx context.Context) ([]Finding, error)
-}
-
-// Finding is one result of a configuration review.
-type Finding struct {
-	// Topic is one word, such as "eviction", "persistence", "replicas", "pooler" or "permissions".
-	Topic    string
-	Severity Severity
-	// Message names the setting, its effect on locks and, if needed, what to change.
-	Message string
-}
-
-// Severity ranks a [Finding].
-type Severity uint8
-
-// The severities, from least to most serious.
-const (
-	SeverityOK      Severity = iota // nothing needs to change
-	SeverityWarning                 // a fault, such as a restart, weakens a guarantee
-	SeverityUnsafe                  // a lock can be granted twice in normal operation
-)
-
-// String returns "ok", "warning" or "unsafe".
-func (s Severity) String() string {
-	names := [...]string{"ok", "warning", "unsafe"}
-	if int(s) < len(names) {
-		return names[s]
+// Inspect returns the current holder of key. Its Waiters include the goroutines that wait in this
+// Client, of which the server sees only the first. An invalid key is reported as free, because nobody
+// can hold it. The error matches [errors.ErrUnsupported] if the backend is not an [Inspector]. For a
+// semaphore, use [Client.InspectPermits].
+func (c *Client) Inspect(ctx context.Context, key string) (Holding, error) {
+	holding, err := c.inspectServer(ctx, key)
+	if err != nil {
+		return holding, err
 	}
-	return fmt.Sprintf("Severity(%d)", uint8(s))
+	return c.addLocalWaiters(key, holding), nil
+}
+
+// inspectServer is like Inspect, but counts only the waiters that the server knows.
+func (c *Client) inspectServer(ctx context.Context, key string) (holding Holding, err error) {
+	err = administer(ctx, c, "inspect", key, func(ctx context.Context, backend Inspector) (err error) {
+		if checkKey(key) != nil {
+			holding = Holding{Key: key}
+			return ctx.Err()
+		}
+		holding, err = backend.Inspect(ctx, key)
+		return err
+	})
+	return holding, err
+}
+
+// addLocalWaiters counts the goroutines of this Client that the server does not know to be waiting.
+func (c *Client) addLocalWaiters(key string, holding Holding) Holding {
+	queued, sent := c.queue.waiters(key)
+	campaigns, _ := c.leaders.waiters(key)
+	local := queued + campaigns + c.semaphores.waitersFor(key)
+	serverCounts := holding.Waiters >= 0
+	switch {
+	case serverCounts: // it has counted the requests that were sent
+		holding.Waiters += local
+	case local+sent > 0: // otherwise the number stays unknown
+		holding.Waiters = local + sent
+	}
+	return holding
+}
+
+// Watch yields the holder of key, and then each new holder. A follower can use it to find the leader,
+// whose [WithHolder] label can be an address. A free key has a zero Token. While several readers
+// hold the key, Watch yields only when their number changes, because Inspect may describe any of them.
+//
+// Watch calls [Client.Inspect] at the given interval, or every second if that is zero, and misses
+// holders that come and go in between. If a call fails, Watch yields the error and continues. It then
+// yields the next result even if the holder is the same. It ends after an error that is permanent:
+// ctx is done, the Client is closed, an argument is invalid, or the backend is not an [Inspector].
+func (c *Client) Watch(ctx context.Context, key string, every time.Duration) iter.Seq2[Holding, error] {
+	return func(yield func(Holding, error) bool) {
+		if err := c.checkWatch(key, every); err != nil {
+			yield(Holding{}, &Error{Op: "watch", Key: key, Err: err})
+			return
+		}
+		watch := within(ctx, c.ctx, 0)
+		defer watch.end()
+		interval := cmp.Or(every, defaultWatchInterval)
+		var last *Holding // nil at first and after an error
+		for {
+			current, err := c.inspectInTime(ctx, key)
+			if watch.Err() != nil {
+				break
+			}
+			switch {
+			case err != nil:
+				last = nil
+				if !yield(Holding{}, err) {
+					return
+				}
+			case last == nil || holderChanged(*last, current):
+				last = &current
+				if !yield(current, nil) {
+					return
+				}
+			}
+			if !pace.Sleep(watch, interval) {
+				break
+			}
+		}
+		yield(Holding{}, &Error{Op: "watch", Key: key, Err: cmp.Or(ctx.Err(), ErrClosed)})
+	}
+}
+
+// checkWatch returns the reason why a Watch cannot start, or nil.
+func (c *Client) checkWatch(key string, every time.Duration) error {
+	if _, ok := As[Inspector](c.locker); !ok {
+		return errors.ErrUnsupported
+	}
+	if every < 0 {
+		return fmt.Errorf("the interval %v is negative", every)
+	}
+	return checkKey(key)
+}
+
+// holderChanged reports whether Watch yields current after last.
+func holderChanged(last, current Holding) bool {
+	switch {
+	case current.Readers != last.Readers:
+		return true
+	case current.Readers > 1: // the token may be that of any reader
+		return false
+	}
+	return current.Token != last.Token
+}
+
+// inspectInTime is like Inspect, but reports an outage if the server does not reply in time.
+func (c *Client) inspectInTime(ctx context.Context, key string) (Holding, error) {
+	call := within(ctx, nil, inspectTimeout)
+	defer call.end()
+	holding, err := c.Inspect(call, key)
+	if errors.Is(err, context.DeadlineExceeded) {
+		err = unavailable(err)
+	}
+	return holding, markOutage(err)
+}
+
+// List yields the held keys in no particular order, and stops after an error. It may repeat a key, and
+// may miss one that is acquired or released meanwhile. The error matches [errors.ErrUnsupported] if the
+// backend is not a [Lister]. The loop's body must not close the Client.
+func (c *Client) List(ctx context.Context) iter.Seq2[Holding, error] {
+	return func(yield func(Holding, error) bool) {
+		err := administer(ctx, c, "list", "", func(ctx context.Context, backend Lister) error {
+			for holding, err := range backend.List(ctx) {
+				if err != nil {
+					return err
+				}
+				if !yield(c.addLocalWaiters(holding.Key, holding), nil) {
+					return nil
+				}
+			}
+			return nil
+		})
+		if err != nil {
+			yield(Holding{}, err)
+		}
+	}
+}
+
+// Break frees key if the grant with the given token still holds it. Otherwise the error matches
+// [ErrLost], so Break never affects a later holder. If the grant is a reader, the other readers keep
+// the key. The error matches [errors.ErrUnsupported] if the backend is not a [Breaker].
+//
+// The holder sees a loss, possibly after the next holder has started. If the lock belongs to this
+// Client, it has ended when Break returns nil. To pass a lock to another process, use [Lock.Detach].
+func (c *Client) Break(ctx context.Context, key string, token uint64) error {
+	return administer(ctx, c, "break", key, func(ctx context.Context, backend Breaker) error {
+		if err := checkKey(key); err != nil {
+			return &Error{Op: "break", Key: key, Err: fmt.Errorf("%w: %w", err, ErrLost)}
+		}
+		if err := backend.Break(ctx, Holding{Key: key, Token: token}); err != nil {
+			return err
+		}
+		if own := c.findLock(key, token); own != nil {
+			own.lostByBackend(ReasonTaken)
+		}
+		return nil
+	})
+}
+
+// administer calls the backend's optional interface T with a context that Close cancels.
+func administer[T any](ctx context.Context, c *Client, op, key string, f func(context.Context, T) error) error {
+	backend, ok := As[T](c.locker)
+	if !ok {
+		return &Error{Op: op, Key: key, Backend: c.backend(), Err: errors.ErrUnsupported}
+	}
+	if err := c.begin(&c.work); err != nil {
+		return &Error{Op: op, Key: key, Err: err}
+	}
+	defer c.work.Done()
+	call := within(ctx, c.ctx, 0)
+	defer call.end()
+	err := f(call, backend)
+	if err == nil {
+		return nil
+	}
+	closed := call.Err() != nil && context.Cause(call) == ErrClosed //nolint:errorlint // the cause that Close sets
+	if closed {
+		return &Error{Op: op, Key: key, Err: ErrClosed}
+	}
+	return err
 }

@@ -55,20 +55,16 @@ var musts = map[string][]must{
 		{"MUST undo a queued request", string(forgetsWithdrawals), "errors-are-not-answers"},
 		{"MUST retry a Release", "a heartbeat that keeps neighbours alive", "release-lost-in-blip"},
 	},
-	"refusal.go": {
+	"optional.go": {
 		{"MUST NOT match it otherwise", "every error is a refusal", "errors-are-not-answers"},
 		{"MUST NOT match it otherwise", "every error is a refusal", "refused-wait"},
 		{"MUST be false unless", "refuses for anyone", "refused-wait"},
-	},
-	"batch.go": {
 		{"MUST NOT block or send", string(shardSendsRequests), "shard"},
 		{"MUST return 0", string(batchesForAnyone), "extend-batch"},
 		{"MUST NOT fail the others", string(batchFailsTogether), "extend-batch"},
 		{"results MUST be correct", string(batchMergesKeys), "extend-batch"},
 		{"MUST be false unless", "inspects in batches for anyone", "inspect"},
 		{"MUST return, in the same order", "tokens in the server's order", "inspect"},
-	},
-	"transfer.go": {
 		{"MUST be false unless", string(transfersForAnyone), "transfer"},
 		{"MUST have the same token", string(returnsAnotherToken), "transfer"},
 		{"MUST be atomic", string(releasesThenAcquires), "transfer"},

@@ -1,0 +1,156 @@
+package locker
+
+// This file has the optional interfaces of a Locker, except RecordStore, which is with its types in
+// record.go. How a Client finds them behind a wrapper is in wrapper.go.
+
+import (
+	"context"
+	"fmt"
+	"iter"
+)
+
+// Inspector is for backend authors. It is an optional interface for a [Locker] that can report who
+// holds a key. [Client.Inspect] uses it.
+//
+// Client also uses it to look for a free permit. But a type that embeds a backend and changes its
+// keys inherits an Inspect that reads the wrong ones. So Client tries every slot before it refuses a
+// call, unless the Inspector has the method InspectsFor of [BatchInspector] and that returns true.
+type Inspector interface {
+	// Inspect returns the holder of key. For a free key it returns a Holding with a zero Token and
+	// no error. A key that [Request.Validate] rejects SHOULD NOT reach the server: it is free.
+	Inspect(ctx context.Context, key string) (Holding, error)
+}
+
+// BatchInspector is for backend authors. It is an optional interface for an [Inspector] that can
+// read many keys with one request. [Client] uses it to find a free permit. Without it, Client calls
+// Inspect for each slot.
+type BatchInspector interface {
+	// InspectsFor reports whether the Inspect of i reads the keys that its Acquire locks, and whether
+	// InspectTokens can replace it. It MUST be false unless i is the receiver: a type that embeds the
+	// backend may change the keys.
+	InspectsFor(i Inspector) bool
+
+	// InspectTokens takes from 1 to [MaxPermits] keys. It MUST return, in the same order, the Token
+	// that Inspect would report for each, and 0 where Inspect could not determine the holder.
+	InspectTokens(ctx context.Context, keys []string) ([]uint64, error)
+}
+
+// Lister is for backend authors. It is an optional interface for a [Locker] that can list held keys.
+// [Client.List] uses it.
+type Lister interface {
+	// List yields, at least once and in no particular order, every key that is held throughout the
+	// iteration. It may also yield keys that are acquired or released meanwhile. It stops after an
+	// error.
+	List(ctx context.Context) iter.Seq2[Holding, error]
+}
+
+// Breaker is for backend authors. It is an optional interface for a [Locker] that can revoke a lock.
+// [Client.Break] uses it.
+type Breaker interface {
+	// Break frees held.Key if the grant with held.Token still holds it, and returns ErrLost
+	// otherwise. The holder learns of the loss at once with Capabilities.ReportsLoss, and otherwise
+	// at its next renewal. If that grant is a reader, the other readers keep the key.
+	Break(ctx context.Context, held Holding) error
+}
+
+// Sharder is for backend authors. It is an optional interface for a [Locker] whose leases depend on
+// several servers or connections that can hang separately. [Client] limits the renewals and
+// background releases in flight for each shard, so a hung shard does not delay the others.
+type Sharder interface {
+	// Shard names the server or connection that would renew lease now. It MUST NOT block or send a
+	// request. The lease may be a withdrawal. The number of names in use should be small.
+	Shard(lease Lease) string
+}
+
+// BatchExtender is for backend authors. It is an optional interface for a [Locker] that can renew
+// many leases with one request. Without it, [Client] calls Extend for each lease.
+type BatchExtender interface {
+	// BatchLimit returns the most leases that ExtendBatch accepts from a Client whose Locker is l.
+	// It MUST return 0, which turns batches off, unless l is the receiver: a type that embeds the
+	// backend inherits ExtendBatch, which would bypass that type's own Extend.
+	BatchLimit(l Locker) int
+
+	// ExtendBatch renews leases and returns one result for each, in the same order. The rules of
+	// Extend apply to each lease, and one lease's loss MUST NOT fail the others. The keys are
+	// usually distinct and on one shard (see [Sharder]), but the results MUST be correct if they
+	// are not.
+	ExtendBatch(ctx context.Context, leases []Lease) []ExtendResult
+}
+
+// ExtendResult is for backend authors. It is what Extend would have returned for one lease of a
+// batch; see [BatchExtender]. Fields may be added.
+type ExtendResult struct {
+	Lease Lease
+	Err   error
+}
+
+// Refuser is for backend authors. It is an optional interface for a [Locker] that knows when a
+// failed Acquire has left nothing behind. [Client] does not withdraw such a request, which spares a
+// server that is already in trouble. It does not follow Unwrap to find a Refuser.
+//
+// The error of a Refuser's Acquire SHOULD match [ErrRefused] if nothing that the call sent has taken
+// or can still take effect, and MUST NOT match it otherwise.
+type Refuser interface {
+	// RefusesFor reports whether ErrRefused from the Acquire of l can be trusted. It MUST be false
+	// unless l is the receiver: a type that embeds the backend may make several calls, and return
+	// only the last error.
+	RefusesFor(l Locker) bool
+}
+
+// Transferer is for backend authors. It is an optional interface for a [Locker] that can give a held
+// lease to another request. [Lock.Detach] and [Client.Attach] use it.
+type Transferer interface {
+	// TransfersFor reports whether Transfer can be used beside the Acquire of t. It MUST be false
+	// unless t is the receiver: a type that embeds the backend may change the keys.
+	TransfersFor(t Transferer) bool
+
+	// Transfer replaces the exclusive lease with from.Key, from.ID and from.Token by a lease for the
+	// request to, which is for the same key. It uses no other field of from, which may have been
+	// granted by another Locker. The new lease has the TTL and the label of to, and MUST have the same
+	// token. All rules for a lease from Acquire apply to it.
+	//
+	// The step MUST be atomic: the key is never free, waiters keep their places, and of several calls
+	// for one lease at most one succeeds. If neither from nor to holds the key, Transfer MUST change
+	// nothing and return ErrLost. After any other error the outcome is unknown. Repeating a call that
+	// has taken effect MUST return the new lease.
+	//
+	// Afterwards an Extend or Release of from, even one that is already in flight, MUST NOT affect the
+	// new lease. The caller need not release from.
+	Transfer(ctx context.Context, from Lease, to Request) (Lease, error)
+}
+
+// Reviewer is an optional interface for a [Locker] that can examine its server's configuration.
+// Backends implement it, and a program finds it with [As].
+type Reviewer interface {
+	// Review reports on the server settings that affect locks. It changes none of them.
+	// A setting that the server does not reveal is a finding, not an error.
+	Review(ctx context.Context) ([]Finding, error)
+}
+
+// Finding is one result of a configuration review.
+type Finding struct {
+	// Topic is one word, such as "eviction", "persistence", "replicas", "pooler" or "permissions".
+	Topic    string
+	Severity Severity
+	// Message names the setting, its effect on locks and, if needed, what to change.
+	Message string
+}
+
+// Severity ranks a [Finding].
+type Severity uint8
+
+// The severities, from least to most serious.
+const (
+	SeverityOK      Severity = iota // nothing needs to change
+	SeverityWarning                 // a fault, such as a restart, weakens a guarantee
+	SeverityUnsafe                  // a lock can be granted twice in normal operation
+)
+
+// String returns "ok", "warning" or "unsafe".
+func (s Severity) String() string {
+	names := [...]string{"ok", "warning", "unsafe"}
+	if int(s) < len(names) {
+		return names[s]
+	}
+	return fmt.Sprintf("Severity(%d)", uint8(s))
+}

@@ -108,8 +108,8 @@ func (b *Backend) refuseHeld(ctx context.Context, r *request, pos queue.Position
 
 // leaseTTL rounds a TTL up to one that etcd grants.
 func (b *Backend) leaseTTL(ttl time.Duration) time.Duration {
-	wholeSeconds := (ttl + time.Second - 1).Truncate(time.Second)
-	return max(wholeSeconds, b.minTTL)
+	roundedUp := (ttl + time.Second - 1).Truncate(time.Second)
+	return max(roundedUp, b.minTTL)
 }
 
 // assign gives r a lease and the ticket that goes with it.

@@ -111,7 +111,7 @@ func (m *mutexes) close() error {
 		closing.Go(func() { _ = s.Close() }) // or the server would be busy with their end in the next round
 	}
 	closing.Wait()
-	return m.Client.Close()
+	return m.Close()
 }
 
 // etcdMonitor reads the server's own figures.

@@ -24,7 +24,7 @@ import (
 	_ "github.com/locker/locker/redisbackend"
 )
 
-func init() { logging.Disable() } // go-redis would print the errors that it also returns
+func init() { logging.Disable() } //nolint:gochecknoinits // also in tests, go-redis would print the errors that it returns
 
 var redisSystem = system{
 	name: "redis",

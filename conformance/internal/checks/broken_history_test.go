@@ -60,6 +60,10 @@ func TestLockModel(t *testing.T) {
 		{"a release that says lost", []operation{grant("a", 0, 1, 1), grant("b", 110, 111, 2), lost(release("a", 112, 113)), held("c", 114, 115)}, true},
 
 		{"held by a try that is still queued", []operation{grant("a", 0, 1, 1), held("b", 2, 9), release("a", 3, 4), held("c", 5, 6)}, true},
+		{"held by a try that is behind another", []operation{grant("a", 0, 1, 1), held("b", 2, 6), release("a", 3, 4), held("c", 5, 8), held("d", 7, 9)}, true},
+		{"held by a try that is granted later", []operation{grant("a", 0, 9, 1), held("b", 1, 2)}, true},
+		{"two tries refuse each other", []operation{held("a", 0, 3), held("b", 1, 2)}, false},
+		{"two tries refuse each other after a release", []operation{grant("a", 0, 1, 1), release("a", 2, 3), held("b", 4, 7), held("c", 5, 6)}, false},
 		{"held after that try has returned", []operation{grant("a", 0, 1, 1), held("b", 2, 4), release("a", 3, 4), held("c", 5, 6)}, false},
 
 		{"a reader refused by a writer's try", []operation{read("a", 0, 1, 1), held("b", 2, 5), shared(held("c", 3, 4))}, true},
@@ -81,7 +85,7 @@ func TestLockModel(t *testing.T) {
 		for i, op := range c.history {
 			history = append(history, porcupine.Operation{ClientId: i, Input: op, Call: op.call, Return: op.over})
 		}
-		markContended(history)
+		markQueueing(history)
 		if got := porcupine.CheckOperations(lockModel, history); got != c.legal {
 			t.Errorf("%s: legal is %t, want %t\n%v", c.name, got, c.legal, c.history)
 		}

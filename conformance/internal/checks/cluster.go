@@ -225,10 +225,21 @@ func leaderMoved(t *trial) {
 	}
 }
 
+// outlastingElection returns a TTL with which a lock survives an election. It skips the check if the
+// backend allows none.
+func (t *trial) outlastingElection() time.Duration {
+	outage := t.TTL + t.Cluster.Election
+	lasting := t.allowed(3 * outage)
+	if lasting < 2*outage {
+		t.Skipf("the longest TTL, %v, does not outlast an election", lasting)
+	}
+	return lasting
+}
+
 func leaderCrash(t *trial) {
 	m := t.members()
 	observer, _ := t.open()
-	lasting := t.allowed(3*t.TTL + 3*t.Cluster.Election)
+	lasting := t.outlastingElection()
 	client, spy, _ := t.spied(locker.WithTTL(lasting))
 	held := t.hold(client, t.key("held"))
 	silent, net := t.client()

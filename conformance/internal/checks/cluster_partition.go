@@ -40,7 +40,7 @@ func (t *trial) isolate(member int) (rejoin func()) {
 func leaderIsolated(t *trial) {
 	m := t.members()
 	observer, _ := t.open()
-	lasting := t.allowed(3*t.TTL + 3*t.Cluster.Election)
+	lasting := t.outlastingElection()
 	client, spy, _ := t.spied(locker.WithTTL(lasting))
 	held := t.hold(client, t.key("held"))
 	locks := make([]*watched, 10)

@@ -143,8 +143,9 @@ func (e *execution) interrupt(c interruptedCall, n int, how interruption) (pause
 	err := e.await(call)
 	c.verify(e, err)
 	e.release(e.rival)
+	_, claimed := e.claim(e.client)
 	e.release(e.client)
-	if c.acquires && err != nil {
+	if c.acquires && !claimed { // it failed, or the ledger ignored a lease that began before the reset
 		e.withdraw(e.client, e.req.ID, err)
 	}
 	if paused && (c.acquires || c.holds) {

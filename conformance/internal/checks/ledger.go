@@ -209,11 +209,14 @@ func (l *ledger) withdraw(c contender, id string, acquired error) {
 
 // leavesNothing reports whether an error of l's Acquire means that the request was neither granted
 // nor queued.
+func leavesNothing(l locker.Locker, err error) bool { return isPlainlyHeld(err) || isRefusal(l, err) }
+
+// isPlainlyHeld reports whether err is ErrHeld or a *HeldError, and is not wrapped.
 //
-//nolint:errorlint // a wrapped ErrHeld does not promise that
-func leavesNothing(l locker.Locker, err error) bool {
+//nolint:errorlint // a wrapped ErrHeld promises less
+func isPlainlyHeld(err error) bool {
 	_, held := err.(*locker.HeldError)
-	return held || err == locker.ErrHeld || isRefusal(l, err)
+	return held || err == locker.ErrHeld
 }
 
 // try makes one attempt to get c a long lease.

@@ -25,11 +25,23 @@ type operation struct {
 	call, over int64 // over is never while the call may still take effect
 	known      bool  // the outcome is known
 	held, lost bool  // it returned ErrHeld or ErrLost
-	contended  bool  // it overlaps a conflicting Acquire, which may have been queued meanwhile
 	token      uint64
 	until      int64 // Start + TTL of the returned lease, on the fastest allowed clock
 	ttl        int64 // the requested TTL, on that clock
+	queue      queueing
 }
+
+// queueing says what may have been queued when an Acquire was refused. A backend may queue even a
+// single try until its Acquire returns or is withdrawn, and ErrHeld is correct for a key that has a
+// waiter. But a try that is refused needs a cause too, so two of them cannot explain each other.
+type queueing struct {
+	lookBack     int64 // how long before the call the first of the overlapping refused tries began
+	behindWriter bool  // one of those tries is a writer's, so any holder explains the refusal
+	contended    bool  // a conflicting Acquire that was not refused overlaps them
+}
+
+// actsAsReader reports whether only writers conflict with the operation.
+func (o operation) actsAsReader() bool { return o.shared && !o.queue.behindWriter }
 
 const never = math.MaxInt64
 
@@ -53,9 +65,9 @@ type modelLease struct {
 // the most afterwards. An expired lease ends only when another result requires it. An operation
 // with an unknown outcome can always be placed last, where it has no effect.
 func (s lockState) step(op operation) (lockState, bool) {
-	s.now = max(s.now, op.call)
+	s.now = max(s.now, op.call-op.queue.lookBack)
 	own := func(l modelLease) bool { return l.id == op.id }
-	conflicts := func(l modelLease) bool { return !l.shared || !op.shared }
+	conflicts := func(l modelLease) bool { return !l.shared || !op.actsAsReader() }
 	i := slices.IndexFunc(s.holders, own)
 	mine, blocked := i >= 0, slices.ContainsFunc(s.holders, conflicts)
 	switch {
@@ -67,7 +79,7 @@ func (s lockState) step(op operation) (lockState, bool) {
 		if mine {
 			s.renew(i, s.now+op.ttl)
 		}
-	case op.held && op.contended:
+	case op.held && op.queue.contended:
 	case op.held:
 		// Readers that may all have expired can hide a writer whose outcome is unknown.
 		valid := slices.ContainsFunc(s.holders, func(l modelLease) bool { return l.until > op.over })
@@ -215,8 +227,8 @@ func (h *historian) at(moment time.Time) int64 { return int64(moment.Sub(h.began
 // note records op with its outcome, and returns it.
 func (h *historian) note(client int, op operation, err error) operation {
 	op.over = h.at(time.Now())
-	gaveUp := errors.Is(err, context.DeadlineExceeded) || errors.Is(err, context.Canceled)
-	op.held, op.lost = errors.Is(err, locker.ErrHeld) && !gaveUp, errors.Is(err, locker.ErrLost)
+	op.held = isPlainlyHeld(err) // after a wrapped ErrHeld, the request may be granted or queued
+	op.lost = errors.Is(err, locker.ErrLost)
 	op.known = err == nil || op.held || op.lost
 	if !op.known {
 		op.over = never
@@ -227,20 +239,43 @@ func (h *historian) note(client int, op operation, err error) operation {
 	return op
 }
 
-// markContended marks the refusals that a queue can explain. A backend may queue even a single try
-// until its Acquire returns or is withdrawn, and ErrHeld is correct for a key that has a waiter.
-func markContended(history []porcupine.Operation) {
-	for i := range history {
-		refused := history[i].Input.(operation)
-		refused.contended = refused.held && slices.ContainsFunc(history, func(other porcupine.Operation) bool {
-			op := other.Input.(operation)
-			rival := op.do == "acquire" && op.key == refused.key && op.id != refused.id
-			conflicts := !op.shared || !refused.shared
-			overlaps := op.call <= refused.over && refused.call <= op.over
-			return rival && conflicts && overlaps
-		})
-		history[i].Input = refused
+// markQueueing sets the queueing of each refusal.
+func markQueueing(history []porcupine.Operation) {
+	acquires := make(map[string][]operation) // by key, the latest call first
+	for _, entry := range history {
+		if op := entry.Input.(operation); op.do == "acquire" {
+			acquires[op.key] = append(acquires[op.key], op)
+		}
 	}
+	for _, ops := range acquires {
+		slices.SortFunc(ops, func(a, b operation) int { return cmp.Compare(b.call, a.call) })
+	}
+	for i, entry := range history {
+		if op := entry.Input.(operation); op.held {
+			op.queue = queueingOf(op, acquires[op.key])
+			history[i].Input = op
+			history[i].Call = op.call - op.queue.lookBack
+		}
+	}
+}
+
+// queueingOf follows the chain of refused tries back from one of them.
+func queueingOf(refused operation, latestFirst []operation) queueing {
+	overlaps := func(op operation) bool {
+		since := refused.call - refused.queue.lookBack
+		return op.id != refused.id && op.call <= refused.over && since <= op.over
+	}
+	for _, op := range latestFirst {
+		if op.held && overlaps(op) {
+			refused.queue.lookBack = max(refused.queue.lookBack, refused.call-op.call)
+			refused.queue.behindWriter = refused.queue.behindWriter || !op.shared
+		}
+	}
+	refused.queue.contended = slices.ContainsFunc(latestFirst, func(op operation) bool {
+		conflicts := !op.shared || !refused.actsAsReader()
+		return !op.held && conflicts && overlaps(op)
+	})
+	return refused.queue
 }
 
 // settled records that a request was released or withdrawn, so that its calls with an unknown
@@ -314,7 +349,7 @@ func (h *historian) judge() bool {
 	if least := 6; grants < least {
 		t.record(Skipped, "not exercised: a history of %d operations has only %d grants, want at least %d", len(h.ops), grants, least)
 	}
-	markContended(h.ops)
+	markQueueing(h.ops)
 	result, info := porcupine.CheckOperationsVerbose(lockModel, h.ops, 20*t.slack)
 	if result == porcupine.Illegal {
 		path := t.artifact("history.html")

@@ -49,12 +49,13 @@ func (t *trial) batchLimit(l locker.Locker) int {
 // which l holds one other key. The function does nothing if a Client would not use batches.
 func (t *trial) batchInspection(l, observer locker.Locker, key string) func(when string, token uint64) {
 	single, _ := locker.As[locker.Inspector](observer)
+	voucher, ok := locker.As[interface{ InspectsFor(locker.Inspector) bool }](observer)
+	if ok && voucher.InspectsFor(&struct{ locker.Inspector }{single}) {
+		t.Errorf(Hygiene, "%T.InspectsFor is true for an Inspector that embeds it, which may change the keys", voucher)
+	}
 	inspector, ok := locker.As[locker.BatchInspector](observer)
 	if !ok || !inspector.InspectsFor(single) {
 		return func(string, uint64) {}
-	}
-	if inspector.InspectsFor(&struct{ locker.Inspector }{single}) {
-		t.Errorf(Hygiene, "%T.InspectsFor is true for an Inspector that embeds it, whose Inspect would be bypassed", inspector)
 	}
 	keys, want := make([]string, locker.MaxPermits), make([]uint64, locker.MaxPermits)
 	for i := range keys {

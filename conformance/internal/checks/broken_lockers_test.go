@@ -39,11 +39,13 @@ var brokenLockers = []faultyLocker{
 	{name: "keys hashed with hashtext", checks: []string{"keys-are-independent"}, server: always(renamesKeys(hashed(hashtext)))},
 	{name: "keys hashed with CRC-32", checks: []string{"keys-are-independent"}, server: always(renamesKeys(hashed(crc)))},
 	{name: "a repeated release answered as lost", checks: []string{"ambiguous-release"}, server: releasesOnce},
+	{name: "the release of a free key succeeds", checks: []string{"no-resurrection"}, server: always(releasesFreeKeys)},
 	{name: "a heartbeat that keeps neighbours alive", checks: []string{"shared-timer", "release-lost-in-blip"}, server: always(extendsAll)},
 	{name: "a loss told by the clock", checks: []string{"shared-timer"}, server: always(extendsAll), client: always(freesByClock(false))},
 
 	{name: "two holders now and then", checks: []string{"belief-windows", "belief-windows-under-faults", "linearizable"}, server: secondHolders},
 	{name: "polls slowly", checks: []string{"handover", "vanished-holder"}, client: polls(func(int) time.Duration { return 2 * time.Second })},
+	{name: "a waiter misses the expiry of a renewed lease", checks: []string{"vanished-holder"}, client: always(expectsNoRenewal)},
 	{name: "polls", checks: []string{"handover"}, client: polls(func(int) time.Duration { return 100 * time.Millisecond })},
 	{name: "no order", checks: []string{"fair"}, client: polls(func(int) time.Duration { return 10 * time.Millisecond })},
 	{name: "one starves", checks: []string{"fair"}, client: polls(oneStarves), promises: notFair},
@@ -53,6 +55,7 @@ var brokenLockers = []faultyLocker{
 	{name: "refuses for anyone", checks: []string{"refused-wait"}, client: always(refusesForAnyone)},
 	{name: "the timer is set after the grant", checks: []string{"abandoned-acquire"}, client: always(timerAfterGrant)},
 	{name: "hides a cancellation", checks: []string{"cancel-blocked"}, client: always(hidesCancellation)},
+	{name: "returns the cause of a cancellation", checks: []string{"cancel-blocked"}, client: always(returnsCause)},
 	{name: "unwraps past a key prefix", checks: []string{"inspect"}, server: always(unwrapsPastPrefix)},
 	{name: "a lost waiter is granted", checks: []string{"waiter-loses-session"}, client: always(lostWaiter(true))},
 	{name: "a lost waiter waits forever", checks: []string{"waiter-loses-session"}, client: always(lostWaiter(false))},
@@ -64,8 +67,11 @@ var brokenLockers = []faultyLocker{
 	{name: "every try is a request of its own", checks: []string{"acquire-is-idempotent"}, server: eachTryIsNew},
 	{name: "a retry counts from its own sending", checks: []string{"acquire-is-idempotent"}, server: always(grantFromReply)},
 	{name: "a request that was over comes back", checks: []string{"acquire-is-idempotent"}, server: always(comesBack)},
+	{name: "a withdrawal does not stop a request in flight", checks: []string{"late-acquire"}, server: withdrawsOnlyArrivals},
+	{name: "a wait in an outage returns no error", checks: []string{"wait-ends-in-outage"}, client: always(dropsErrorOfWait)},
 	{name: "close waits for answers", checks: []string{"close"}, client: always(closeWaitsForAnswers)},
 	{name: "close waits for lists", checks: []string{"close"}, client: always(closeWaitsForLists)},
+	{name: "break works after close", checks: []string{"close"}, client: always(breaksAfterClose)},
 	{name: "close leaves its waits in the queue", checks: []string{"close"}, server: closeLeavesWaits},
 
 	{name: "release that frees now and then", checks: []string{"one-release-frees"}, server: always(releasesNowAndThen)},
@@ -97,6 +103,7 @@ var brokenLockers = []faultyLocker{
 	{name: "a very long TTL overflows", checks: []string{"ttl-per-call"}, server: always(ttlAtServer(overflows))},
 	{name: "a reset is answered as held", checks: []string{"ambiguous-acquire"}, client: always(resetMeansHeld)},
 	{name: "one who asks once overtakes", checks: []string{"fair"}, client: overtakes},
+	{name: "a withdrawal requeues the other waiters", checks: []string{"fair"}, server: requeuesOthers},
 	{name: "errors without a call", checks: []string{"faults-are-real-cut", "keys-are-independent"}, client: always(bareErrors)},
 	{name: "a grant of another request", checks: []string{"exclusive"}, client: always(grantOfAnother)},
 	{name: "capabilities that change", checks: []string{"exclusive"}, promises: changing()},
@@ -111,6 +118,7 @@ var brokenLockers = []faultyLocker{
 	{name: "inspect that knows nothing", checks: []string{"inspect"}, server: sees(nothing)},
 	{name: "inspect that is late", checks: []string{"inspect"}, server: sees(theFirst())},
 	{name: "tokens in the server's order", checks: []string{"inspect"}, server: inspectsInBatches(tokenBatches{sorted: true})},
+	{name: "inspects for anyone", checks: []string{"inspect"}, server: always(inspectsForAnyone)},
 	{name: "inspects in batches for anyone", checks: []string{"inspect"}, server: inspectsInBatches(tokenBatches{forAnyone: true})},
 	{name: "list that forgets one", checks: []string{"list"}, server: listsBut},
 	{name: "list that does not end", checks: []string{"list"}, server: listsOn},
@@ -336,6 +344,16 @@ func hidesCancellation(f *faulty) {
 		fresh, err := f.Locker.Extend(ctx, lease)
 		if errors.Is(err, context.Canceled) {
 			err = errors.New("i/o timeout")
+		}
+		return fresh, err
+	}
+}
+
+func returnsCause(f *faulty) {
+	f.extend = func(ctx context.Context, lease locker.Lease) (locker.Lease, error) {
+		fresh, err := f.Locker.Extend(ctx, lease)
+		if errors.Is(err, context.Canceled) {
+			err = context.Cause(ctx)
 		}
 		return fresh, err
 	}
@@ -568,6 +586,17 @@ func releasesOnce() fault {
 			}
 			return err
 		}
+	}
+}
+
+// releasesFreeKeys reports a lost lease only if another one holds the key.
+func releasesFreeKeys(f *faulty) {
+	f.release = func(ctx context.Context, lease locker.Lease) error {
+		err := f.Locker.Release(ctx, lease)
+		if held, _ := inspectFinds(ctx, f.Locker, lease.Key); !held && errors.Is(err, locker.ErrLost) {
+			return nil
+		}
+		return err
 	}
 }
 

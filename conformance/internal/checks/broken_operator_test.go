@@ -48,6 +48,13 @@ func sees(other func(locker.Holding) locker.Holding) func() fault {
 	})
 }
 
+// trustsAnyone vouches for every Inspector, and is not a BatchInspector.
+type trustsAnyone struct{ *connection }
+
+func (trustsAnyone) InspectsFor(locker.Inspector) bool { return true }
+
+func inspectsForAnyone(f *faulty) { f.Locker = trustsAnyone{f.Locker.(*connection)} }
+
 // tokenBatches is a BatchInspector with optional faults.
 type tokenBatches struct {
 	*connection

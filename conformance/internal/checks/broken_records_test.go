@@ -27,6 +27,7 @@ const (
 	writeCreates        recordBug = "write-creates"
 	deleteKeepsFence    recordBug = "delete-keeps-fence"
 	readsOwnCache       recordBug = "reads-own-cache"
+	ignoresContext      recordBug = "ignores-context"
 	valueIsText         recordBug = "value-is-text"
 	valueIsTruncated    recordBug = "value-is-truncated"
 	acceptsAnySize      recordBug = "accepts-any-size"
@@ -51,6 +52,7 @@ var plantedRecordBugs = []struct {
 	{writeCreates, "record-fence", "without a claim"},
 	{deleteKeepsFence, "record-fence", "after DeleteRecord"},
 	{readsOwnCache, "record-fence", "after a write"},
+	{ignoresContext, "record-fence", "with a canceled context"},
 	{valueIsText, "record-values", "after a write"},
 	{valueIsTruncated, "record-values", "65535 bytes"},
 	{acceptsAnySize, "record-values", "too large"},
@@ -87,6 +89,9 @@ func (c *recordClient) roundTrip(ctx context.Context) {
 
 // update applies change to the key's record, and stores the result unless change fails.
 func (c *recordClient) update(ctx context.Context, key string, change func(*locker.Record) error) (locker.Record, error) {
+	if ctx.Err() != nil && c.bug != ignoresContext {
+		return locker.Record{}, ctx.Err()
+	}
 	name := key
 	if c.bug == recordKeysFoldCase {
 		name = strings.ToLower(key)

@@ -51,7 +51,34 @@ func comesBack(f *faulty) {
 	}
 }
 
-// closeWaitsForAnswers makes Close wait for the replies to renewals, however long they take.
+// withdrawsOnlyArrivals ignores the withdrawal of a request that has not reached the server.
+func withdrawsOnlyArrivals() fault {
+	var arrived sync.Map
+	return func(f *faulty) {
+		f.acquire = func(ctx context.Context, req locker.Request) (locker.Lease, error) {
+			arrived.Store(req.ID, true)
+			return f.Locker.Acquire(ctx, req)
+		}
+		f.release = func(ctx context.Context, lease locker.Lease) error {
+			if _, ok := arrived.Load(lease.ID); !ok {
+				return nil
+			}
+			return f.Locker.Release(ctx, lease)
+		}
+	}
+}
+
+// dropsErrorOfWait returns an empty lease and no error when a wait times out.
+func dropsErrorOfWait(f *faulty) {
+	f.acquire = func(ctx context.Context, req locker.Request) (locker.Lease, error) {
+		lease, err := f.Locker.Acquire(ctx, req)
+		if errors.Is(err, context.DeadlineExceeded) {
+			err = nil
+		}
+		return lease, err
+	}
+}
+
 func closeWaitsForLists(f *faulty) { f.Locker = &waitsForLists{Locker: f.Locker} }
 
 type waitsForLists struct {
@@ -75,6 +102,22 @@ func (l *waitsForLists) Close() error {
 	return l.Locker.Close()
 }
 
+func breaksAfterClose(f *faulty) { f.Locker = lateBreaker{f.Locker} }
+
+// lateBreaker is a Breaker that does not report that it is closed.
+type lateBreaker struct{ locker.Locker }
+
+func (l lateBreaker) Unwrap() locker.Locker { return l.Locker }
+
+func (l lateBreaker) Break(ctx context.Context, held locker.Holding) error {
+	breaker, _ := locker.As[locker.Breaker](l.Locker)
+	if err := breaker.Break(ctx, held); !errors.Is(err, locker.ErrClosed) {
+		return err
+	}
+	return nil
+}
+
+// closeWaitsForAnswers makes Close wait for the replies to renewals, however long they take.
 func closeWaitsForAnswers(f *faulty) {
 	var renewals sync.WaitGroup
 	f.close = renewals.Wait

@@ -25,6 +25,8 @@ const (
 	refusesARepeat       transferBug = "a repeated transfer is refused"
 	releasesByToken      transferBug = "the former holder can release"
 	transfersForAnyone   transferBug = "transfers for anyone"
+	dropsLost            transferBug = "a transfer drops Lost"
+	ignoresAWithdrawal   transferBug = "a withdrawn request receives a lease"
 	errorMeansNotMoved   transferBug = "a lost reply is reported as a lost lease"
 )
 
@@ -40,6 +42,8 @@ var plantedTransferBugs = []struct {
 	{revivesALease, "transfer-expiry"},
 	{refusesARepeat, "transfer-faults"},
 	{errorMeansNotMoved, "transfer-faults"},
+	{dropsLost, "transfer-expiry"},
+	{ignoresAWithdrawal, "transfer-faults"},
 	{releasesByToken, "transfer"},
 	{releasesByToken, "transfer-faults"},
 	{transfersForAnyone, "transfer"},
@@ -73,6 +77,8 @@ func (b *badTransfers) Transfer(ctx context.Context, from locker.Lease, to locke
 		to.TTL = max(held.Remaining, locker.MinTTL)
 	case b.bug == revivesALease && held.Token == 0:
 		return b.Acquire(ctx, to)
+	case b.bug == dropsLost:
+		to.Lost = nil
 	case b.bug == refusesARepeat && repeated:
 		return locker.Lease{}, locker.ErrLost
 	}
@@ -84,6 +90,9 @@ func (b *badTransfers) Transfer(ctx context.Context, from locker.Lease, to locke
 }
 
 func (b *badTransfers) Release(ctx context.Context, lease locker.Lease) error {
+	if held, _ := b.Inspect(ctx, lease.Key); b.bug == ignoresAWithdrawal && lease.Token == 0 && held.ID != lease.ID {
+		return nil
+	}
 	if held, _ := b.Inspect(ctx, lease.Key); b.bug == releasesByToken && held.Token == lease.Token && held.Token != 0 {
 		lease.ID = held.ID
 	}
@@ -108,6 +117,10 @@ func TestBrokenTransfers(t *testing.T) {
 		onFakeClock(t, func(t *testing.T) {
 			store := membackend.NewStore()
 			h := Harness{TTL: 500 * time.Millisecond, Artifacts: t.TempDir()}
+			h.Expire = func(_ context.Context, lease locker.Lease) error {
+				store.Expire(lease.Key)
+				return nil
+			}
 			h.Open = func(_ context.Context, net *Network) (locker.Locker, error) {
 				l := net.Wrap(&badTransfers{Backend: store.Locker(), bug: bug})
 				if bug == errorMeansNotMoved {

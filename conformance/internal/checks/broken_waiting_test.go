@@ -224,3 +224,46 @@ func fewAtOnce(f *faulty) {
 		}
 	}
 }
+
+// requeuesOthers makes a withdrawal send the oldest waiter to the end of the queue.
+func requeuesOthers() fault {
+	var oldest atomic.Pointer[context.CancelFunc]
+	return func(f *faulty) {
+		f.acquire = func(ctx context.Context, req locker.Request) (locker.Lease, error) {
+			wait, requeue := context.WithCancel(ctx)
+			defer requeue()
+			if req.NoWait || !oldest.CompareAndSwap(nil, &requeue) {
+				return f.Locker.Acquire(ctx, req)
+			}
+			lease, err := f.Locker.Acquire(wait, req)
+			if err != nil && ctx.Err() == nil {
+				req.ID = word(20)
+				return f.Locker.Acquire(ctx, req)
+			}
+			return lease, err
+		}
+		f.release = func(ctx context.Context, lease locker.Lease) error {
+			if requeue := oldest.Load(); requeue != nil && lease.Token == 0 {
+				(*requeue)()
+				time.Sleep(time.Millisecond)
+			}
+			return f.Locker.Release(ctx, lease)
+		}
+	}
+}
+
+// expectsNoRenewal makes a waiter sleep until the lease that it first saw ends, and then poll slowly.
+func expectsNoRenewal(f *faulty) {
+	f.opaque = true
+	f.acquire = func(ctx context.Context, req locker.Request) (locker.Lease, error) {
+		atOnce := req
+		atOnce.NoWait = true
+		lease, err := f.Locker.Acquire(ctx, atOnce)
+		held, isHeld := errors.AsType[*locker.HeldError](err)
+		if req.NoWait || !isHeld {
+			return lease, err
+		}
+		time.Sleep(held.Remaining)
+		return askAgain(ctx, f.Locker, req, nil, 2*time.Second)
+	}
+}

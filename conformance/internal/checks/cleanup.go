@@ -4,11 +4,13 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
 	"slices"
 	"sync/atomic"
 	"time"
 
 	"github.com/locker/locker"
+	"github.com/locker/locker/conformance/internal/faultnet"
 )
 
 // cleanupChecks verify that waits end on time, and that finished waits and locks leave nothing
@@ -396,15 +398,11 @@ func closing(t *trial) {
 	closed(1, l.Close)
 	_, acquire := l.Acquire(t.ctx, t.request(t.key("")))
 	_, extend := l.Extend(t.ctx, lease)
-	calls := []error{acquire, extend, l.Release(t.ctx, lease)}
-	if inspector, ok := locker.As[locker.Inspector](l); ok {
-		if _, err := inspector.Inspect(t.ctx, lease.Key); !errors.Is(err, errors.ErrUnsupported) {
-			calls = append(calls, err)
-		}
-	}
-	for _, err := range calls {
+	calls := t.optionalCalls(l, lease)
+	calls["Acquire"], calls["Extend"], calls["Release"] = acquire, extend, l.Release(t.ctx, lease)
+	for call, err := range calls {
 		if !errors.Is(err, locker.ErrClosed) {
-			t.Errorf(Hygiene, "a call after Close got %v, want ErrClosed", err)
+			t.Errorf(Hygiene, "%s after Close returned %v, want ErrClosed", call, err)
 		}
 	}
 	if caps := l.Capabilities(); caps != t.caps {
@@ -439,6 +437,26 @@ func closing(t *trial) {
 
 	t.closeOnDeadLink(holder)
 	t.closeWhileListing()
+}
+
+// optionalCalls calls a method of each optional interface that l supports, and returns the errors by
+// method.
+func (t *trial) optionalCalls(l locker.Locker, lease locker.Lease) map[string]error {
+	errs := make(map[string]error)
+	if inspector, ok := locker.As[locker.Inspector](l); ok {
+		_, errs["Inspect"] = inspector.Inspect(t.ctx, lease.Key)
+	}
+	if store, ok := locker.As[locker.RecordStore](l); ok && t.Records {
+		_, errs["ReadRecord"] = store.ReadRecord(t.ctx, lease.Key)
+	}
+	if faultnet.Transferer(l) != nil {
+		_, errs["Transfer"] = t.tryTransfer(l, lease, t.request(lease.Key))
+	}
+	if breaker, ok := locker.As[locker.Breaker](l); ok {
+		errs["Break"] = breaker.Break(t.ctx, locker.Holding{Key: lease.Key, Token: lease.Token})
+	}
+	maps.DeleteFunc(errs, func(_ string, err error) bool { return errors.Is(err, errors.ErrUnsupported) })
+	return errs
 }
 
 // closesWithin is how long Close may take if the server does not reply.

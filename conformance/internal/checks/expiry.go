@@ -32,7 +32,7 @@ var expiryChecks = []check{
 	},
 	{
 		name:   "no-resurrection",
-		clause: "Extend does not restore an expired lease, even if the key is free.",
+		clause: "Extend does not restore an expired lease, even if the key is free, and Release reports the loss.",
 		run:    noResurrection,
 	},
 	{
@@ -175,6 +175,9 @@ func noResurrection(t *trial) {
 				t.Errorf(Liveness, "Extend of an expired lease returned %v, want ErrLost", err)
 			}
 			t.mustBeFree(observer, leases[i].Key)
+		}
+		if err := a.Release(t.ctx, leases[i]); err == nil {
+			t.Errorf(Hygiene, "Release of an expired lease succeeded, want ErrLost")
 		}
 	})
 }

@@ -292,12 +292,13 @@ func cancelBlocked(t *trial) {
 }
 
 // cancels verifies that a blocked call returns Canceled soon after its context, which has no
-// deadline, is canceled. A call may also fail by itself, even just then, so it gets several tries.
+// deadline, is canceled. The context has a cause, which net/http returns in place of Canceled. A
+// call may also fail by itself, even just then, so it gets several tries.
 func (t *trial) cancels(what string, call func(context.Context) error) {
 	const tries = 4
 	var wrong []error
 	for range tries {
-		ctx, cancel := context.WithCancel(t.ctx)
+		ctx, cancel := context.WithCancelCause(t.ctx)
 		returned := make(chan struct{})
 		var err error
 		t.spawn(func() {
@@ -305,7 +306,7 @@ func (t *trial) cancels(what string, call func(context.Context) error) {
 			err = call(ctx)
 		})
 		blocked := !t.wait(returned, 60*time.Millisecond)
-		cancel()
+		cancel(errors.New("the caller's own cause"))
 		if limit := t.soon() + t.slack; !t.wait(returned, limit) {
 			t.Fatalf(Liveness, "%s did not return within %v after its context was canceled", what, limit)
 		}

@@ -69,6 +69,11 @@ func (s *kvStore) Get(ctx context.Context, key string) (casbackend.Entry, error)
 		reply.Entry.Now = sent
 	case s.bug == failedReadIsEmpty && err != nil && ctx.Err() == nil:
 		return casbackend.Entry{Now: time.Now()}, nil
+	case s.bug == failedReadIsAncient && err != nil && ctx.Err() == nil:
+		for range kvPoolSize { // replaces the other broken connections
+			_, _ = s.call(ctx, kvRequest{Op: "time"})
+		}
+		return casbackend.Entry{Now: time.Unix(1, 0)}, nil
 	}
 	return reply.Entry, err
 }

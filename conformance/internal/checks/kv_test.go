@@ -51,6 +51,7 @@ const (
 	comparesThenWrites    storeBug = "compares-then-writes"
 	retriesWrites         storeBug = "retries-writes"
 	failedReadIsEmpty     storeBug = "failed-read-is-empty"
+	failedReadIsAncient   storeBug = "failed-read-is-ancient" // empty, and from 1970
 	failedListIsEmpty     storeBug = "failed-list-is-empty"
 	failedWriteIsConflict storeBug = "failed-write-is-conflict"
 
@@ -81,6 +82,7 @@ var plantedStoreBugs = []struct {
 	{writtenByClient, "server-starts-timer", Exclusion, "could reach the server"},
 	{globalRevisions, "restart-without-data", Exclusion, "do its versions repeat?"},
 	{countedVersions, "restart-without-data", Exclusion, "do its versions repeat?"},
+	{failedReadIsAncient, "restart-without-data", Fencing, "tokens survive a crash"},
 	{comparesContent, "interleaved-takeover", Exclusion, "two holders"},
 	{escapesSpaces, "keys-are-independent", Liveness, "shares its name"},
 	{replacesColons, "keys-are-independent", Liveness, "shares its name"},

@@ -31,7 +31,7 @@ var lateChecks = []check{
 	},
 	{
 		name:   "late-acquire",
-		clause: "An Acquire that arrives after its caller has given up leaves nothing behind.",
+		clause: "An Acquire that arrives after its caller has given up, or after its withdrawal, leaves nothing behind.",
 		run:    lateAcquire,
 	},
 	{
@@ -153,13 +153,65 @@ func lateByAMoment(t *trial) {
 
 func lateAcquire(t *trial) {
 	observer, _ := t.open()
-	t.parallel(2, func(i int) {
-		if i == 0 {
-			t.lateWithdrawn(observer)
-		} else {
-			t.lateOrphan(observer)
+	parts := []func(){
+		func() { t.lateWithdrawn(observer) },
+		func() { t.lateOrphan(observer) },
+		func() { t.lateOvertaken(observer, false) },
+		func() { t.lateOvertaken(observer, true) },
+	}
+	t.parallel(len(parts), func(i int) { parts[i]() })
+}
+
+// lateOvertaken delays each request of an Acquire in turn, until after its withdrawal. If used is set,
+// the key has been held before.
+func (t *trial) lateOvertaken(observer locker.Locker, used bool) {
+	l, net := t.open()
+	for n, paused := 1, true; paused && n <= maxRequests; n++ {
+		t.warm(l)
+		req := t.request(t.key("overtaken/"+word(8)), noWait, ttl(t.long))
+		if used {
+			t.release(observer, t.acquire(observer, req.Key, ttl(t.long)))
 		}
+		paused = t.overtake(l, net, req, n)
+		lease, _ := t.freeWithin(observer, req.Key, time.Now(), 2*t.soon(), ttl(t.long))
+		t.release(observer, lease)
+	}
+}
+
+// overtake pauses an Acquire before its n-th request, cancels and withdraws it, and then delivers that
+// request. It reports whether the call got that far.
+func (t *trial) overtake(l locker.Locker, net *Network, req locker.Request, n int) (paused bool) {
+	poll(t.slack, func() bool { return t.still(net) })
+	net.Hold()
+	running, cancel := context.WithCancel(t.ctx)
+	defer cancel()
+	undo := make(chan locker.Lease, 1)
+	t.spawn(func() {
+		defer cancel()
+		lease, err := l.Acquire(running, req)
+		if err != nil {
+			lease = locker.Lease{Key: req.Key, ID: req.ID}
+		}
+		undo <- lease
 	})
+	paused = t.stepTo(running, net, n)
+	cancel()
+	net.Overtake()
+	lease := receive(t, undo, t.TTL+t.slack, "a canceled Acquire returns")
+
+	released := make(chan error, 1)
+	t.spawn(func() { released <- l.Release(t.ctx, lease) })
+	poll(4*t.rtt+t.slack/5, func() bool { return len(released) > 0 }) // or it waits behind the request
+	net.Heal()
+	err := receive(t, released, t.TTL+t.slack, "a withdrawal returns")
+	if !known(err) {
+		err = t.answered(func() error { return l.Release(t.ctx, lease) })
+	}
+	if err != nil {
+		t.Errorf(Liveness, "withdrawing a delayed request: %v", err)
+	}
+	poll(t.slack, func() bool { return t.still(net) }) // the delayed request arrives
+	return paused
 }
 
 // lateWithdrawn delays a Client's request together with its withdrawal.

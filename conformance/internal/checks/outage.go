@@ -41,10 +41,9 @@ func waitEndsInOutage(t *trial) {
 
 // partitionedWait waits for a held key, partitions the waiter, and returns the error of the wait.
 func (t *trial) partitionedWait(observer locker.Locker, key string, reset bool) error {
-	l, net := t.open()
 	wait := 2*t.TTL + replyTimeout + t.slack
-	client := t.clientOf(l, locker.WithWait(wait))
-	before, result := t.beforeWait(observer, key, l, net), make(chan error, 1)
+	client, spy, net := t.spied(locker.WithWait(wait))
+	before, result := t.beforeWait(observer, key, spy.Locker, net), make(chan error, 1)
 	t.spawn(func() {
 		_, err := client.Acquire(t.ctx, key)
 		result <- err
@@ -59,6 +58,9 @@ func (t *trial) partitionedWait(observer locker.Locker, key string, reset bool) 
 	err := receive(t, result, wait+t.TTL+t.slack, "a wait ends at its limit during an outage")
 	if err == nil {
 		t.Fatalf(t.journal.classify(key), "a partitioned waiter acquired the held key %q", key)
+	}
+	if spy.grants.Load() > 0 { // the Client has discarded the lease as expired
+		t.Fatalf(t.journal.classify(key), "Acquire of the held key %q returned no error to a partitioned waiter", key)
 	}
 	return err
 }

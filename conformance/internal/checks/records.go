@@ -132,6 +132,23 @@ func (r records) delete(key string) {
 	}
 }
 
+// ignoresCanceled verifies that calls whose context is done fail, and leave the stored record alone.
+func (r records) ignoresCanceled(stored locker.Record) {
+	ctx, cancel := context.WithCancel(r.t.ctx)
+	cancel()
+	errs := make(map[string]error)
+	_, errs["ReadRecord"] = r.store.ReadRecord(ctx, stored.Key)
+	errs["WriteRecord"] = r.store.WriteRecord(ctx, newRecord(stored.Key, stored.Token, stored.Seq, "canceled"))
+	_, errs["ClaimRecord"] = r.store.ClaimRecord(ctx, stored.Key, stored.Token+1)
+	errs["DeleteRecord"] = r.store.DeleteRecord(ctx, stored.Key)
+	for call, err := range errs {
+		if !errors.Is(err, context.Canceled) {
+			r.t.Fatalf(Hygiene, "%s with a canceled context returned %v, want Canceled", call, err)
+		}
+	}
+	r.expect("after calls with a canceled context", stored)
+}
+
 func sameRecord(a, b locker.Record) bool {
 	return a.Key == b.Key && a.Token == b.Token && a.Seq == b.Seq && bytes.Equal(a.Value, b.Value)
 }
@@ -176,7 +193,9 @@ func recordFence(t *trial) {
 	_, err := a.store.ClaimRecord(t.ctx, key, 9)
 	a.stale("a claim with the previous token", err)
 	a.expect("after a stale claim", stored)
-	b.write(newRecord(key, 10, 1, "successor"))
+	stored = newRecord(key, 10, 1, "successor")
+	b.write(stored)
+	a.ignoresCanceled(stored)
 
 	b.delete(key)
 	a.expect("after DeleteRecord", none)

@@ -203,6 +203,8 @@ func restartWithoutData(t *trial) {
 		highest = max(highest, lease.Token)
 		t.release(before, lease)
 	}
+	idle := t.acquire(before, t.key("idle"), ttl(t.long))
+	t.release(before, idle)
 	t.disrupt(serverWipe, "Server.Wipe", t.Server.Wipe)
 	l, _ := t.open()
 	old := []locker.Lease{t.acquireAgain(l, t.key("stale"), ttl(t.long))}
@@ -219,6 +221,13 @@ func restartWithoutData(t *trial) {
 	t.staysSuperseded(l, old, other, next)
 	t.spawned.Wait()
 	t.grows(lock)
+
+	// This call meets the connections that the wipe has broken. It may fail, but not invent a token.
+	ctx, cancel := t.timeout(t.soon())
+	defer cancel()
+	if lease, err := before.Acquire(ctx, t.request(idle.Key, noWait)); err == nil {
+		t.survivesCrash(idle.Token, lease.Token)
+	}
 }
 
 // survivesCrash compares a key's tokens from before and after a crash, if the backend declares that

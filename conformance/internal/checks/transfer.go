@@ -21,7 +21,7 @@ var transferChecks = []check{{
 	run:    transferOnce,
 }, {
 	name:   "transfer-expiry",
-	clause: "A transferred lease has the TTL of its own request, and cannot be transferred after it has ended.",
+	clause: "A transferred lease has the TTL and the Lost of its own request, and cannot be transferred after it has ended.",
 	long:   true,
 	run:    transferExpiry,
 }, {
@@ -159,6 +159,15 @@ func transferExpiry(t *trial) {
 		t.pass(t.freed())
 		t.mustBeHeld(observer, key)
 		t.release(receiver, longer)
+	}, func(t *trial, key string) {
+		if !t.caps.ReportsLoss || t.Expire == nil {
+			return
+		}
+		lost := make(chan locker.Reason, 1)
+		to := t.request(key, ttl(t.long))
+		to.Lost = func(reason locker.Reason) { lost <- reason }
+		t.expire(t.transfer(receiver, t.acquire(sender, key, ttl(t.long)), to))
+		receive(t, lost, t.soon(), "Request.Lost is called for a transferred lease that was revoked")
 	})
 }
 
@@ -196,4 +205,12 @@ func transferFaults(t *trial) {
 		t.mustBeHeld(observer, key)
 		t.undisturbed(receiver, lease)
 	}
+
+	key := t.key(word(8))
+	from, withdrawn := t.acquire(sender, key, ttl(t.long)), t.request(key, ttl(t.long))
+	t.release(receiver, locker.Lease{Key: key, ID: withdrawn.ID})
+	if _, err := t.tryTransfer(receiver, from, withdrawn); err == nil {
+		t.Fatalf(Liveness, "%q was transferred to a request that had been withdrawn", key)
+	}
+	t.release(sender, locker.Lease{Key: key, ID: from.ID})
 }

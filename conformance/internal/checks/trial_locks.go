@@ -18,6 +18,7 @@ type spy struct {
 	locker.Locker
 	tries, renewals atomic.Int64 // renewals attempted, and renewals that succeeded
 	releases        atomic.Int64 // Release calls begun
+	grants          atomic.Int64 // Acquire calls that succeeded
 
 	mu     sync.Mutex
 	leases map[string]locker.Lease // the latest of each key
@@ -37,6 +38,7 @@ func (s *spy) RefusesFor(l locker.Locker) bool { return l == s && faultnet.Refus
 func (s *spy) Acquire(ctx context.Context, req locker.Request) (locker.Lease, error) {
 	lease, err := s.Locker.Acquire(ctx, req)
 	if err == nil {
+		s.grants.Add(1)
 		s.mu.Lock()
 		s.leases[req.Key] = lease
 		s.mu.Unlock()

@@ -3,6 +3,7 @@ package checks
 import (
 	"cmp"
 	"context"
+	"errors"
 	"math/rand/v2"
 	"slices"
 	"strconv"
@@ -144,6 +145,8 @@ func lostWakeup(t *trial) {
 	})
 }
 
+// vanishedHolder renews the lease once while the waiter waits. Otherwise the lease would end just as
+// a waiter looks again whose poll interval divides the TTL.
 func vanishedHolder(t *trial) {
 	a, net := t.open()
 	b, waiterNet := t.open()
@@ -151,8 +154,15 @@ func vanishedHolder(t *trial) {
 	key := t.key("")
 	lease := t.acquire(a, key)
 	granted := t.queueUp(b, waiterNet, observer, key, 1)
+	t.pass(time.Until(lease.Start.Add(t.TTL / 4)))
+	switch renewed, err := a.Extend(t.ctx, lease); {
+	case err == nil:
+		lease = renewed
+	case !errors.Is(err, locker.ErrLost): // on a busy machine, the lease may have ended by now
+		t.Fatalf(Liveness, "extending the held key %q: %v", key, err)
+	}
 	net.Cut()
-	g := receive(t, granted, time.Until(t.freeAt(lease)), "a waiter gets the key of a partitioned holder")
+	g := receive(t, granted, max(t.freed(), time.Until(t.freeAt(lease))), "a waiter gets the key of a partitioned holder")
 	if early := early(lease, g.at); early > 0 {
 		t.Errorf(Exclusion, "the waiter acquired the key %v before the holder's TTL of %v ended",
 			early, lease.TTL)
@@ -181,6 +191,7 @@ func fair(t *trial) {
 			t.release(l, g.lease)
 		})
 	}
+	t.release(observer, locker.Lease{Key: key, ID: t.request(key).ID}) // a withdrawal must not reorder them
 	t.release(holder, lease)
 	// A NoWait request must not overtake the waiters.
 	for served.Load() < waiters && !t.failed() && sometimes(t.ctx, 0, time.Millisecond) {

@@ -46,6 +46,8 @@ type faults struct {
 	cut, hung, held bool
 	repliesHeld     bool
 	resetNext       bool
+	overtaking      bool  // held applies only to the requests up to lastHeld
+	lastHeld        int64 // a flight's seq
 	cutLabels       map[string]bool
 	up, down        time.Duration
 }
@@ -85,11 +87,16 @@ func NewNetwork() *Network {
 
 // DialContext connects to a server, like net.Dialer.DialContext.
 func (n *Network) DialContext(ctx context.Context, network, addr string) (net.Conn, error) {
+	var dialer net.Dialer
+	return n.DialWith(ctx, network, func() (net.Conn, error) { return dialer.DialContext(ctx, network, addr) })
+}
+
+// DialWith is like DialContext, but dial makes the connection, which need not be a socket.
+func (n *Network) DialWith(ctx context.Context, network string, dial func() (net.Conn, error)) (net.Conn, error) {
 	if err := n.reach(ctx); err != nil {
 		return nil, &net.OpError{Op: "dial", Net: network, Err: err}
 	}
-	var dialer net.Dialer
-	real, err := n.dialAdmitted(func() (net.Conn, error) { return dialer.DialContext(ctx, network, addr) })
+	real, err := n.dialAdmitted(dial)
 	if err != nil {
 		return nil, err
 	}

@@ -30,6 +30,13 @@ func (n *Network) Step() {
 	}
 }
 
+// Overtake ends Hold for later requests. Those that it has blocked stay blocked until Heal, and so
+// does anything behind them on their connections.
+func (n *Network) Overtake() {
+	n.report("later requests overtake the held ones")
+	n.change(func(f *faults) { f.overtaking, f.lastHeld = true, n.stats.Requests })
+}
+
 // HoldReplies blocks everything that the servers send. Heal delivers it, and Reset drops it.
 func (n *Network) HoldReplies() {
 	n.report("replies held back")
@@ -39,7 +46,8 @@ func (n *Network) HoldReplies() {
 // holds reports whether Hold or HoldReplies blocks f.
 func (n *Network) holds(f *flight) bool {
 	if f.up {
-		return n.faults.held && !f.landed && !f.stepped
+		overtakes := n.faults.overtaking && f.seq > n.faults.lastHeld
+		return n.faults.held && !f.landed && !f.stepped && !overtakes
 	}
 	return n.faults.repliesHeld
 }

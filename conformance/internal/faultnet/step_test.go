@@ -59,3 +59,20 @@ func TestHoldRepliesDelaysRepliesUntilHeal(t *testing.T) {
 	n.Heal()
 	wantReply(t, c, "one")
 }
+
+func TestOvertakeDeliversOnlyLaterRequests(t *testing.T) {
+	t.Parallel()
+	e, n := newEcho(t), newNetwork(t)
+	held, later := dial(t, n, e), dial(t, n, e)
+	n.Hold()
+	send(t, held, "one")
+	n.Overtake()
+	send(t, held, "two")
+	send(t, later, "three")
+	wantReply(t, later, "three")
+	if replies := n.Stats().Replies; replies != 1 {
+		t.Errorf("%d replies before Heal, want 1", replies)
+	}
+	n.Heal()
+	wantReply(t, held, "onetwo")
+}

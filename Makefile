@@ -2,7 +2,7 @@
 # their own, so that they raise no version in go.mod, and are built into bin/.
 
 .DEFAULT_GOAL := help
-.PHONY: help setup setup-long test test-all test-long check images mmdebstrap test-containers test-matrix bench torture model update
+.PHONY: help setup setup-long test test-all test-long check images mmdebstrap test-containers test-matrix bench torture model mutate update
 .NOTPARALLEL: # many tests depend on timing
 
 NESTED := bench containers examples/recipes lockerotel s3backend
@@ -100,6 +100,9 @@ torture: setup ## torture every backend for TIME=20s, all at the same time, or t
 
 model: ## run the Redlock model with 20,000 seeds
 	LOCKER_TEST_LONG=1 go test ./redisbackend/internal/redlock -count=1 -v -run '^TestRedlockModel' -model 20000
+
+mutate: ## run the conformance suite against mutants of three backends; FLAGS="-run httplock" selects some
+	go -C tools run ./mutate $(FLAGS)
 
 update: ## regenerate testdata/ and docs/command.md; review the diff
 	go test . -count=1 -run '^(TestAPI|TestModules)$$' -update

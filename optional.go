@@ -112,7 +112,8 @@ type Transferer interface {
 	// The step MUST be atomic: the key is never free, waiters keep their places, and of several calls
 	// for one lease at most one succeeds. If neither from nor to holds the key, Transfer MUST change
 	// nothing and return ErrLost. After any other error the outcome is unknown. Repeating a call that
-	// has taken effect MUST return the new lease.
+	// has taken effect MUST return the new lease. A reader's lease counts as not holding the key, and
+	// a request that has been withdrawn MUST NOT receive the lease.
 	//
 	// Afterwards an Extend or Release of from, even one that is already in flight, MUST NOT affect the
 	// new lease. The caller need not release from.

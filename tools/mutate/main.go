@@ -32,7 +32,8 @@ type target struct {
 	harnesses []string // of package conformance/internal/mutation
 }
 
-// targets leave out the files that the contract says nothing about, such as URLs and test hooks.
+// targets leave out URLs and test hooks. In casbackend they are the files that acquire, extend and
+// release, without the helpers that those share with the rest of the package.
 var targets = []target{{
 	dir:       "membackend",
 	files:     []string{"acquire.go", "admin.go", "backend.go", "extend.go", "record.go", "release.go", "store.go", "transfer.go"},

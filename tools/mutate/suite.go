@@ -110,6 +110,9 @@ func (s *suite) survey(harness string) error {
 		if cost := costLine.FindStringSubmatch(part); cost != nil {
 			c.cost, _ = time.ParseDuration(cost[1])
 		}
+		if c.cost > cpuLimit/2 { // every mutant that it reaches could count as detected
+			return fmt.Errorf("%s takes %v of CPU time without a mutant, too near the limit of %v", name, c.cost, cpuLimit)
+		}
 		for _, match := range reachedLine.FindAllStringSubmatch(part, -1) {
 			id, _ := strconv.Atoi(match[1])
 			c.reaches[id] = true

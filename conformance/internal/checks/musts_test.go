@@ -71,6 +71,7 @@ var musts = map[string][]must{
 		{"MUST be atomic", string(sharesTheLease), "transfer-once"},
 		{"MUST change nothing", string(ignoresTheID), "transfer-once"},
 		{"MUST change nothing", string(revivesALease), "transfer-expiry"},
+		{"MUST NOT receive the lease", string(ignoresAWithdrawal), "transfer-faults"},
 		{"MUST return the new lease", string(refusesARepeat), "transfer-faults"},
 		{"MUST NOT affect the new lease", string(releasesByToken), "transfer-faults"},
 	},

@@ -110,6 +110,11 @@ func transfers(t *trial) {
 func transferOnce(t *trial) {
 	sender, _ := t.transferer()
 	receivers := t.lockers(3)
+	if t.caps.Shared {
+		reader := t.acquire(sender, t.key("read"), ttl(t.long), asReader)
+		t.refusesTransfer(receivers[0], reader, "is a reader's")
+		t.release(sender, reader)
+	}
 	for range 5 {
 		key := t.key(word(8))
 		from := t.acquire(sender, key, ttl(t.long))

@@ -3,7 +3,6 @@ package checks
 import (
 	"cmp"
 	"context"
-	"errors"
 	"math/rand/v2"
 	"slices"
 	"strconv"
@@ -155,14 +154,20 @@ func vanishedHolder(t *trial) {
 	lease := t.acquire(a, key)
 	granted := t.queueUp(b, waiterNet, observer, key, 1)
 	t.pass(time.Until(lease.Start.Add(t.TTL / 4)))
-	switch renewed, err := a.Extend(t.ctx, lease); {
-	case err == nil:
-		lease = renewed
-	case !errors.Is(err, locker.ErrLost): // on a busy machine, the lease may have ended by now
-		t.Fatalf(Liveness, "extending the held key %q: %v", key, err)
+	var renewed locker.Lease
+	err := t.answered(func() (err error) {
+		renewed, err = a.Extend(t.ctx, lease)
+		return err
+	})
+	freeAt := t.freeAt(lease) // on a busy machine, the lease may have ended before the renewal
+	if err == nil {
+		freeAt = t.freeAt(renewed)
+		if remaining(lease) > 0 { // callers ignore a later result
+			lease = renewed
+		}
 	}
 	net.Cut()
-	g := receive(t, granted, max(t.freed(), time.Until(t.freeAt(lease))), "a waiter gets the key of a partitioned holder")
+	g := receive(t, granted, max(t.freed(), time.Until(freeAt)), "a waiter gets the key of a partitioned holder")
 	if early := early(lease, g.at); early > 0 {
 		t.Errorf(Exclusion, "the waiter acquired the key %v before the holder's TTL of %v ended",
 			early, lease.TTL)

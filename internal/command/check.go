@@ -51,7 +51,7 @@ func checkCommand() *cli.Command {
 			},
 			&durationFlag{
 				Name: "soak", Destination: &h.Soak,
-				Usage: "watch a lease and an unused key for this long, to find a server that drops them",
+				Usage: "watch leases and keys for this long, to find a server that drops old ones",
 			},
 			&cli.BoolFlag{Name: "json", Usage: "print a line of JSON for each check, and one for the summary"},
 		},

@@ -38,12 +38,19 @@ setup: bin/etcd ## install what the tests need (Debian, Ubuntu; elsewhere it say
 
 setup-long: setup bin/kube-apiserver bin/versitygw ## also build the servers that only the long tests need
 
-# The quick tier runs these suites without their load checks.
+# The quick tier runs these suites without their SLOW checks, which take many TTLs, need the server
+# to themselves, or keep the processors busy.
 SUITES := ^Test(Redis|Etcd|Postgres)Conformance$$
+SLOW := load-.* interleaved-.* .*-is-honored .*-under-faults .*linearizable conservative-deadline \
+	dead-waiters errors-are-not-answers extend-batch healthy-after-loss heartbeat-holds keys-are-independent \
+	late-by-a-moment long-leases no-leftovers nothing-piles-up one-remote-waiter readers-waiting-writer \
+	shared-timer small-pool token-survives-crash wait-bound-race waited-grant
+empty :=
+SLOW_CHECKS := $(SUITES)/^($(subst $(empty) $(empty),|,$(strip $(SLOW))))$$
 
 # CI=true gives the conformance suite the wider time limits that the race detector needs.
 test: setup ## run the quick tests, with the race detector, on real servers
-	CI=true go test -short -race -shuffle=on -p 1 -parallel 4 -skip '$(SUITES)/^load-' ./...
+	CI=true go test -short -race -shuffle=on -p 1 -parallel 4 -skip '$(SLOW_CHECKS)' ./...
 
 test-all: test-long torture test-containers ## run every test: topologies, compatibility, torture and containers
 
@@ -54,7 +61,7 @@ VARIANTS := ^Test(ClientConformance|ConformanceWithoutDDL|ConformanceBehindBusyT
 # It limits VARIANTS to the checks of tokens and exclusion.
 test-long: setup-long ## run the quick and the long tests, without torture and containers
 	CI=true LOCKER_TEST_LONG=1 go test -race -shuffle=on -p 1 -parallel 4 -timeout 20m $(if $(SHORT),-skip '$(SUITES)|$(VARIANTS)') ./...
-	$(if $(SHORT),CI=true LOCKER_TEST_LONG=1 go test -race -p 1 -run '$(SUITES)/^load-|$(VARIANTS)/^(token|exclusive)' \
+	$(if $(SHORT),CI=true LOCKER_TEST_LONG=1 go test -race -p 1 -run '$(SLOW_CHECKS)|$(VARIANTS)/^(token|exclusive)' \
 		./redisbackend ./etcdbackend ./pgbackend ./sqlbackend ./conformance/internal/checks)
 	CI=true LOCKER_TEST_LONG=1 go test -short -race -parallel 4 -tags locker_portable ./filebackend
 	CI=true LOCKER_TEST_LONG=1 go test -race -tags locker_portable -run TestMixedVersions/file ./internal/compat

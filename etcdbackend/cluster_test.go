@@ -18,6 +18,7 @@ import (
 )
 
 func TestEndpointsOfTwoClusters(t *testing.T) {
+	servertest.Long(t)
 	t.Parallel()
 	f, foreign := shared(t), private(t).server
 	rawURL := f.server.URL + "," + foreign.Addr + "/" + f.prefix
@@ -53,6 +54,7 @@ func TestEndpointsOfTwoClusters(t *testing.T) {
 
 // A cluster that is restored from a snapshot can have a new ID at the same address.
 func TestReplacedClusterIsFollowed(t *testing.T) {
+	servertest.Long(t)
 	t.Parallel()
 	old, replacement := private(t).server, private(t).server
 	var replaced atomic.Bool
@@ -71,6 +73,7 @@ func TestReplacedClusterIsFollowed(t *testing.T) {
 
 // A member that was wiped starts a cluster of its own, and stays behind the load balancer.
 func TestStrayMemberBehindABalancerIsNotFollowed(t *testing.T) {
+	servertest.Long(t)
 	t.Parallel()
 	f, stray := shared(t), private(t).server
 	acquire(t, f.open(), try("held"))
@@ -139,6 +142,7 @@ func TestSilentEndpointLeavesTimeToOpen(t *testing.T) {
 }
 
 func TestLearnerAmongEndpoints(t *testing.T) {
+	servertest.Long(t)
 	t.Parallel()
 	cluster := servertest.EtcdMembers(t, 1)
 	must(t, cluster.AddLearner(t.Context()))

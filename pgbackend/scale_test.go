@@ -165,6 +165,7 @@ func TestIdleSessionIsReused(t *testing.T) {
 
 // A server with default settings allows 3,000 locks, and still has room for the application.
 func TestLockLimit(t *testing.T) {
+	servertest.Long(t)
 	t.Parallel()
 	server := start(t, "-c", "max_connections=100", "-c", "shared_buffers=128MB")
 	for params, limit := range map[string]int{"&prefix=a": 3000, "&max_locks=3": 3} {

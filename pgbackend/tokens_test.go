@@ -200,6 +200,7 @@ func TestReservedTokenIsRespected(t *testing.T) {
 
 // A process that starts after a restore has seen no token, and is not alone on the server.
 func TestRollingRestartAfterRestore(t *testing.T) {
+	servertest.Long(t)
 	t.Parallel()
 	server := start(t)
 	running, admin := open(t, server.URL), direct(t, server.URL)

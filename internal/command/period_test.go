@@ -130,6 +130,7 @@ func TestSilentSkipBehindADeadHolderWarns(t *testing.T) {
 }
 
 func TestSecondRoleIsToldItsGrant(t *testing.T) {
+	servertest.Long(t)
 	t.Parallel()
 	server := servertest.Postgres(t, servertest.PostgresOptions{Private: true})
 	admin, err := pgx.Connect(t.Context(), server.URL)

@@ -6,7 +6,8 @@ var outdated = map[*release]map[string]string{
 	release2: {
 		"locker.TestDoAllCompensatesOnce":         "DoAll requests its later keys concurrently, so their tokens are in no fixed order",
 		"locker.TestHungTriesGiveTheirPlacesBack": "it expects eight renewals to hang within one TTL, but a silent server now gets fewer",
-		"locker.TestWaiterTakesFirstFreeSlot":     "a waiter polls the slots instead of queuing for each, so a permit can idle for one poll",
+		"locker.TestPermitsLimitHolders":          idlePermit,
+		"locker.TestWaiterTakesFirstFreeSlot":     idlePermit,
 	},
 	release3: {
 		"locker.TestNoWaitIgnoresAnEarlierScan":       doubtedInspector,
@@ -14,4 +15,7 @@ var outdated = map[*release]map[string]string{
 	},
 }
 
-const doubtedInspector = "its Inspector has no InspectsFor, so the Client also tries the slots that it reports as held"
+const (
+	idlePermit       = "a waiter polls the slots instead of queuing for each, so a permit can idle for one poll"
+	doubtedInspector = "its Inspector has no InspectsFor, so the Client also tries the slots that it reports as held"
+)

@@ -488,12 +488,12 @@ func TestCloseOfAnEndedServer(t *testing.T) {
 func TestHeldLocksAreCheap(t *testing.T) {
 	const locks = 1000
 	c := newClient(t, membackend.New(), locker.WithTTL(time.Hour))
-	level := func() (goroutines int, heap uint64) {
+	level := func() (goroutines int, heap int64) { // signed, because an earlier test's memory may be freed meanwhile
 		runtime.GC()
 		runtime.GC()
 		var m runtime.MemStats
 		runtime.ReadMemStats(&m)
-		return runtime.NumGoroutine(), m.HeapAlloc
+		return runtime.NumGoroutine(), int64(m.HeapAlloc)
 	}
 	goroutines, heap := level()
 	held := make([]*locker.Lock, locks)

@@ -376,7 +376,8 @@ func neighboursSurvive(t *trial) {
 		neighbours[i] = t.acquire(l, t.key(fmt.Sprint(i)), ttl(t.long))
 	})
 
-	net.Delay(delay, delay)
+	replyDelay := delay + t.slack // or after a stall, a call could see its reply before its timeout
+	net.Delay(delay, replyDelay)
 	interrupt := func(what string, call func(ctx context.Context) error) {
 		ctx, cancel := t.timeout(delay / 2)
 		defer cancel()
@@ -385,7 +386,7 @@ func neighboursSurvive(t *trial) {
 		if !undone && !errors.Is(err, context.DeadlineExceeded) {
 			t.Errorf(Liveness,
 				"%s with a timeout of %v and a round trip of %v returned %v, want DeadlineExceeded",
-				what, delay/2, 2*delay, err)
+				what, delay/2, delay+replyDelay, err)
 		}
 	}
 	t.parallel(5, func(i int) {

@@ -14,9 +14,9 @@ import (
 // interruptionChecks verify what a call returns when it is cut short, and what it leaves behind.
 var interruptionChecks = []check{{
 	name: "errors-are-not-answers",
-	clause: "If a connection is reset or the context is canceled during any request of a call, the " +
-		"call returns an error or the true result. A plain ErrHeld, a Refuser's ErrRefused and a " +
-		"withdrawal each leave nothing behind.",
+	clause: "If a connection is reset, a reply is damaged or the context is canceled during any request " +
+		"of a call, the call returns an error or the true result. A plain ErrHeld, a Refuser's " +
+		"ErrRefused and a withdrawal each leave nothing behind.",
 	long: true,
 	run:  errorsAreNotAnswers,
 }, {
@@ -45,6 +45,8 @@ const (
 	resetBeforeRequest interruption = "a reset that loses the request"
 	resetBeforeReply   interruption = "a reset that loses the reply"
 	cancellation       interruption = "a cancellation"
+	truncatedReply     interruption = "a truncated reply"
+	gatewayError       interruption = "a proxy's error in place of the reply"
 )
 
 // interruptedCall is a scenario with a check of the call's result.
@@ -52,12 +54,22 @@ type interruptedCall struct {
 	scenario
 	acquires bool // the call is an Acquire
 	holds    bool // the client holds the key before the call
+	damaged  bool // its replies are also damaged
 	verify   func(e *execution, err error)
+}
+
+// interruptions returns the ways in which the call is cut short.
+func (c interruptedCall) interruptions() []interruption {
+	ways := []interruption{cancellation, resetBeforeRequest, resetBeforeReply}
+	if c.damaged {
+		ways = append(ways, truncatedReply, gatewayError)
+	}
+	return ways
 }
 
 var interruptedCalls = []interruptedCall{
 	{scenario: acquireNew, acquires: true, verify: verifyAcquire},
-	{scenario: acquireHeld, acquires: true, verify: func(*execution, error) {}}, // the ledger reports a grant
+	{scenario: acquireHeld, acquires: true, damaged: true, verify: func(*execution, error) {}}, // the ledger reports a grant
 	{scenario: extendOf(longLease), holds: true, verify: verifyExtend},
 	{scenario: extendOf(renewedLease), holds: true, verify: verifyExtend},
 	{scenario: releaseOf(longLease), holds: true, verify: verifyRelease},
@@ -92,7 +104,7 @@ func errorsAreNotAnswers(t *trial) {
 		for i := worker; i < len(interruptedCalls); i += workers {
 			c, paused := interruptedCalls[i], true
 			for n := 1; n <= maxRequests && paused; n++ {
-				for _, how := range []interruption{cancellation, resetBeforeRequest, resetBeforeReply} {
+				for _, how := range c.interruptions() {
 					if time.Now().After(deadline) {
 						t.Skipf("not exercised in full: out of time at %s", c.name)
 					}
@@ -137,6 +149,12 @@ func (e *execution) interrupt(c interruptedCall, n int, how interruption) (pause
 			fallthrough
 		case resetBeforeRequest:
 			e.disconnect(e.client, e.net)
+		case truncatedReply:
+			e.deliver()
+			e.net.DamageReplies(faultnet.Truncate)
+		case gatewayError:
+			e.deliver()
+			e.net.DamageReplies(faultnet.BadGateway)
 		}
 	}
 	e.net.Heal()

@@ -183,7 +183,28 @@ func acquireIsIdempotent(t *trial) {
 				early)
 		}
 		t.release(observer, next)
+		t.repeatAfterExpiry(l, abandoned, lease)
 	})
+}
+
+// repeatAfterExpiry repeats a request whose lease has expired. A backend need not remember the request,
+// and may grant it a new lease with the same ID. The journal verifies that lease's token, and the
+// expired lease must not overwrite it.
+func (t *trial) repeatAfterExpiry(l locker.Locker, req locker.Request, expired locker.Lease) {
+	ctx, cancel := t.timeout(t.TTL/4 + t.slack)
+	defer cancel()
+	again, err := l.Acquire(ctx, req)
+	if err != nil {
+		_ = l.Release(t.ctx, locker.Lease{Key: req.Key, ID: req.ID}) // the request expires anyway
+		return
+	}
+	_, _ = l.Extend(t.ctx, expired) // succeeds if the backend compares only IDs
+	stored := t.inspect(l, req.Key).Token
+	if stored == expired.Token && stored < again.Token {
+		t.Errorf(Fencing, "Extend of an expired lease set the key's token back from %d to %d",
+			again.Token, expired.Token)
+	}
+	_ = l.Release(t.ctx, again) // it may have expired
 }
 
 // acquireTwice acquires a free key, repeats the request a little later, and returns the second

@@ -46,7 +46,9 @@ func (b *Backend) release(ctx context.Context, r *request) error {
 // remove deletes r's entry, and moves r to stateRemoved or stateLost. The entry decides which,
 // because the lease outlives a broken lock.
 func (b *Backend) remove(ctx context.Context, r *request) error {
-	lostBeforeRelease := r.ended.Load() && !r.revoking
+	if !r.revoking { // no delete has been sent yet
+		r.lostBeforeRelease = r.ended.Load()
+	}
 	removed, err := b.queues.Remove(ctx, r.ticket)
 	if err != nil {
 		b.leases.Discard(r.lease) // the revocation frees the lock even if the caller does not try again
@@ -63,7 +65,7 @@ func (b *Backend) remove(ctx context.Context, r *request) error {
 		b.leases.Discard(r.lease)
 	}
 	triedBefore := r.revoking || r.ticket.RemoveRepeated()
-	if triedBefore && !lostBeforeRelease && r.lease.WithinTTL() {
+	if triedBefore && !r.lostBeforeRelease && r.lease.WithinTTL() {
 		r.state = stateRemoved // it cannot have expired yet, so an earlier request deleted it
 	} else {
 		b.requests.finish(r, stateLost)

@@ -147,25 +147,37 @@ func TestReleaseRetriedAfterRevocation(t *testing.T) {
 // A repeated delete finds no entry, which must not hide a loss that was already reported.
 func TestRepeatedReleaseOfBrokenLock(t *testing.T) {
 	t.Parallel()
-	f := shared(t)
-	var on atomic.Bool
-	b := f.dial(intercept(&on, func(ctx context.Context, _ *pb.TxnRequest, send sender) error {
-		on.Store(false)
-		if err := send(ctx); err != nil {
-			return err
-		}
-		return rpctypes.ErrGRPCTimeout // so the outcome is unknown
-	}))
-	lease, lost := acquireWatched(t, b, "k")
-	operator := f.open()
-	holding, err := operator.Inspect(t.Context(), "k")
-	must(t, err)
-	must(t, operator.Break(t.Context(), holding))
-	servertest.Receive(t, lost)
-	on.Store(true)
-	wantIs(t, b.Release(t.Context(), lease), locker.ErrLost)
-	if on.Load() {
-		t.Error("Release sent no delete, so none was repeated")
+	for name, callerRepeats := range map[string]bool{"by the backend": false, "by the caller": true} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			f := shared(t)
+			var on atomic.Bool
+			releasing, giveUp := context.WithCancel(t.Context())
+			defer giveUp()
+			b := f.dial(intercept(&on, func(ctx context.Context, _ *pb.TxnRequest, _ sender) error {
+				on.Store(false)
+				if callerRepeats {
+					giveUp()
+					return hang(ctx)
+				}
+				return rpctypes.ErrGRPCTimeout // so the outcome is unknown
+			}))
+			lease, lost := acquireWatched(t, b, "k")
+			operator := f.open()
+			holding, err := operator.Inspect(t.Context(), "k")
+			must(t, err)
+			must(t, operator.Break(t.Context(), holding))
+			servertest.Receive(t, lost)
+
+			on.Store(true)
+			if callerRepeats {
+				wantIs(t, b.Release(releasing, lease), context.Canceled)
+			}
+			wantIs(t, b.Release(t.Context(), lease), locker.ErrLost)
+			if on.Load() {
+				t.Error("Release sent no delete, so none was repeated")
+			}
+		})
 	}
 }
 

@@ -53,6 +53,8 @@ type request struct {
 	state    state
 	rejoined bool // it had another lease and ticket before
 	revoking bool // a Release has failed, and left it to a revocation to remove the entry
+
+	lostBeforeRelease bool // ended was set before the first Release sent its delete
 }
 
 // call is the Acquire or Release that has locked a request. A held lock has none, which saves memory.

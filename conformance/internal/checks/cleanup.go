@@ -67,7 +67,8 @@ var cleanupChecks = []check{
 	{
 		name: "acquire-is-idempotent",
 		clause: "Acquire is idempotent by ID. A repeated request is not granted twice, and a released " +
-			"or withdrawn request is neither granted nor queued.",
+			"or withdrawn request is neither granted nor queued. Extending an expired lease does " +
+			"not change the token of a later grant.",
 		run: acquireIsIdempotent,
 	},
 	{

@@ -396,6 +396,7 @@ func neighboursSurvive(t *trial) {
 		interrupt("Extend", func(ctx context.Context) error { _, err := l.Extend(ctx, neighbours[i]); return err })
 	})
 	net.Heal()
+	t.pass(replyDelay) // Heal does not speed up the replies in flight
 
 	t.parallel(len(neighbours), func(i int) {
 		t.mustBeHeld(observer, neighbours[i].Key)

@@ -183,14 +183,14 @@ func acquireIsIdempotent(t *trial) {
 				early)
 		}
 		t.release(observer, next)
-		t.repeatAfterExpiry(l, abandoned, lease)
+		t.repeatAfterExpiry(l, observer, abandoned, lease)
 	})
 }
 
 // repeatAfterExpiry repeats a request whose lease has expired. A backend need not remember the request,
 // and may grant it a new lease with the same ID. The journal verifies that lease's token, and the
 // expired lease must not overwrite it.
-func (t *trial) repeatAfterExpiry(l locker.Locker, req locker.Request, expired locker.Lease) {
+func (t *trial) repeatAfterExpiry(l, observer locker.Locker, req locker.Request, expired locker.Lease) {
 	ctx, cancel := t.timeout(t.TTL/4 + t.slack)
 	defer cancel()
 	again, err := l.Acquire(ctx, req)
@@ -199,7 +199,7 @@ func (t *trial) repeatAfterExpiry(l locker.Locker, req locker.Request, expired l
 		return
 	}
 	_, _ = l.Extend(t.ctx, expired) // succeeds if the backend compares only IDs
-	stored := t.inspect(l, req.Key).Token
+	stored := t.inspect(observer, req.Key).Token
 	if stored == expired.Token && stored < again.Token {
 		t.Errorf(Fencing, "Extend of an expired lease set the key's token back from %d to %d",
 			again.Token, expired.Token)

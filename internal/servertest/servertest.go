@@ -156,6 +156,9 @@ func (s *Server) prepare() error {
 	return err
 }
 
+// errNoDriver means that the test binary lacks the driver that would find out whether a server is ready.
+var errNoDriver = errors.New("no driver")
+
 // launch starts the server's process and waits until it is ready.
 func (s *Server) launch(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, startTimeout)
@@ -172,8 +175,8 @@ func (s *Server) launch(ctx context.Context) error {
 	defer tick.Stop()
 	for {
 		ready := s.kind.ready(ctx, s.guard.folder)
-		if ready == nil {
-			return nil
+		if ready == nil || errors.Is(ready, errNoDriver) {
+			return ready
 		}
 		select {
 		case <-run.done:

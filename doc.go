@@ -94,9 +94,9 @@
 // deadline. In both cases an old holder can write after a new one has started.
 //
 // To be safe against that, present [Lock.Token] to the resource before you read what you will
-// change, and again with each write. Tokens increase with every grant of a
-// key, so the resource can reject any token lower than the highest it has seen. [Guard] does this
-// for a resource in memory, and backends provide guards for the data on their servers.
+// change, and again with each write. Tokens increase with every grant of a key, so the resource can
+// reject any token lower than the highest it has seen. [Guard] does this for a resource in memory,
+// and backends provide guards for the data on their servers.
 //
 // # Errors
 //

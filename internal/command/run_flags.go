@@ -261,8 +261,8 @@ func (o *runOptions) checkRanges(cmd *cli.Command) error {
 	return nil
 }
 
-// maxGrace returns the longest grace period for a TTL. A longer one would begin before the lock's first
-// renewal is due.
+// maxGrace returns the longest grace period for a TTL. It leaves a third of the TTL for a renewal and
+// its retries.
 func maxGrace(ttl time.Duration) time.Duration { return ttl * 2 / 3 }
 
 // graceTooLong names the limit for --grace, and the TTL that would allow the given value.

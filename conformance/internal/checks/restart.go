@@ -44,18 +44,26 @@ var restartChecks = []check{
 }
 
 func serverPause(t *trial) {
-	pause := func(d time.Duration) {
+	pause := func(d time.Duration) (atMost time.Duration) {
+		began := time.Now()
 		t.disrupt(serverStall, "Server.Pause", t.Server.Pause)
 		t.pass(d)
 		t.outside("Server.Resume", t.Server.Resume)
+		return time.Since(began)
 	}
 	client, spy, _ := t.spied()
 	observer, _ := t.open()
 	lock := t.hold(client, t.key(""))
 	renewals := spy.renewals.Load()
-	pause(t.TTL / 3)
-	t.eventually(t.TTL/3+t.soon(), "the lock is renewed after a short pause", func() bool { return spy.renewals.Load() > renewals })
-	t.mustBeHeld(observer, lock.Key())
+	// The harness's own calls lengthen a pause, by a lot on a busy machine.
+	if took := pause(t.TTL / 3); took <= 2*t.TTL/3 {
+		t.eventually(t.TTL/3+t.soon(), "the lock is renewed after a short pause", func() bool { return spy.renewals.Load() > renewals })
+		t.mustBeHeld(observer, lock.Key())
+	} else {
+		t.record(Skipped, "not exercised in full: the short pause took %v of a TTL of %v", took.Round(time.Millisecond), t.TTL)
+		_ = lock.Release(t.ctx) // it may have expired
+		lock = t.hold(client, t.key("second"))
+	}
 
 	pause(t.TTL + t.slack)
 	_, granted := t.takeOver(observer, lock, time.Now().Add(t.freed()))

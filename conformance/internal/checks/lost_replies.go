@@ -337,17 +337,17 @@ func releaseLostInBlip(t *trial) {
 		resets = resets[:1]
 	}
 	t.parallel(len(resets), func(i int) {
-		client, net := t.client(locker.WithReleaseTimeout(t.TTL / 6))
+		client, net := t.client()
 		observer, _ := t.open()
-		var locks [2]*locker.Lock
-		for j, name := range []string{"released", "neighbour"} {
-			lock, err := client.Acquire(t.ctx, t.key(fmt.Sprintf("%s, reset %t", name, resets[i])))
+		acquire := func(name string, opts ...locker.Option) *locker.Lock {
+			lock, err := client.Acquire(t.ctx, t.key(fmt.Sprintf("%s, reset %t", name, resets[i])), opts...)
 			if err != nil {
 				t.Fatalf(Liveness, "acquire: %v", err)
 			}
-			locks[j] = lock
+			return lock
 		}
-		released, neighbour := locks[0], locks[1]
+		released := acquire("released", locker.WithReleaseTimeout(t.TTL/6))
+		neighbour := acquire("neighbour") // with the default timeout, which a busy server can meet
 
 		began := time.Now()
 		net.Cut()

@@ -221,7 +221,7 @@ func fair(t *trial) {
 }
 
 // nobodyStarves lets five clients take a key in a loop. It fails if one waits while the others get
-// the key 100 times, provided that a polling waiter had time for 50 attempts.
+// the key 100 times, provided that the wait outlasted both a scheduling delay and 50 polls.
 func nobodyStarves(t *trial) {
 	const (
 		clients = 5
@@ -229,14 +229,21 @@ func nobodyStarves(t *trial) {
 		moment  = 2 * time.Millisecond
 	)
 	key := t.key("")
-	grace, end := 50*t.caps.Fallback, time.Now().Add(t.watchdog()/3)
+	start := time.Now()
+	grace := 50*t.caps.Fallback + t.slack
 	var grants atomic.Int64
+	goOn := func() bool {
+		elapsed := time.Since(start)
+		// A fast server could make all these grants within one scheduling delay.
+		enough := grants.Load() >= 2*most && elapsed >= 2*t.slack
+		return !enough && elapsed < t.watchdog()/3
+	}
 	var undecided atomic.Bool
 	for i := range clients {
 		l, _ := t.open()
 		last := int64(0)
 		t.spawn(func() {
-			for grants.Load() < 2*most && time.Now().Before(end) {
+			for goOn() {
 				began := time.Now()
 				lease, err := l.Acquire(t.ctx, t.request(key))
 				if err != nil {
@@ -258,7 +265,7 @@ func nobodyStarves(t *trial) {
 	}
 	t.spawned.Wait()
 	if undecided.Load() {
-		t.Skipf("not exercised: waiters polled too few times to tell bad luck from starvation")
+		t.Skipf("not exercised: a client was overtaken, but too briefly to tell bad luck from starvation")
 	}
 }
 

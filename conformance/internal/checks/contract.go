@@ -378,6 +378,8 @@ func neighboursSurvive(t *trial) {
 
 	replyDelay := delay + t.slack // or after a stall, a call could see its reply before its timeout
 	net.Delay(delay, replyDelay)
+	// A call that ignores its timeout may send many requests, which must not all be that slow.
+	defer time.AfterFunc(2*replyDelay, net.Heal).Stop()
 	interrupt := func(what string, call func(ctx context.Context) error) {
 		ctx, cancel := t.timeout(delay / 2)
 		defer cancel()

@@ -3,7 +3,9 @@ package checks
 import (
 	"context"
 	"errors"
+	"fmt"
 	"math/rand/v2"
+	"slices"
 	"strconv"
 	"sync/atomic"
 	"time"
@@ -211,7 +213,8 @@ func conservativeDeadline(t *trial) {
 	acquireTrips, extendTrips := t.roundTrips(observer, observerNet)
 	// An Acquire takes at most two fifths of the TTL, and an Extend one fifth.
 	forAcquire, forExtend := t.TTL/5/time.Duration(max(2, acquireTrips)), t.TTL/10/time.Duration(extendTrips)
-	t.parallel(10, func(i int) {
+	losses := make([]error, 10) // of the renewed locks, while the network is only slow
+	t.parallel(len(losses), func(i int) {
 		client, _, net := t.spied()
 		t.warmUp(client)
 		net.Delay(forAcquire, forAcquire)
@@ -219,17 +222,33 @@ func conservativeDeadline(t *trial) {
 		_, granted := t.takeOver(observer, lock, time.Now().Add(t.freed()))
 		t.reportedLost(lock, granted)
 
-		net.Heal()
+		t.reconnect(client, net)
 		lock = t.hold(client, t.key(strconv.Itoa(i)+"/renewed"))
 		net.Delay(forExtend, forExtend)
 		t.pass(t.TTL + rand.N(t.TTL/3))
-		if err := lock.Err(); err != nil {
-			t.Errorf(Liveness, "the lock was lost although Extend takes only a fifth of the TTL: %v", err)
-		}
+		losses[i] = lock.Err()
 		net.Cut()
 		_, granted = t.takeOver(observer, lock, time.Now().Add(t.freed()))
 		t.reportedLost(lock, granted)
 	})
+	t.mostSurvived(losses)
+}
+
+// mostSurvived verifies that a slow network has cost fewer than half of the locks. A backend that
+// gives up on slow replies loses all of them. A correct one can lose a few, because there is hardly
+// time to repeat a request that a busy server has rolled back.
+func (t *trial) mostSurvived(losses []error) {
+	all := len(losses)
+	losses = slices.DeleteFunc(losses, func(err error) bool { return err == nil })
+	if len(losses) == 0 {
+		return
+	}
+	summary := fmt.Sprintf("%d of %d locks were lost although Extend takes only a fifth of the TTL: %v", len(losses), all, losses[0])
+	if 2*len(losses) < all {
+		t.Logf("%s", summary)
+		return
+	}
+	t.Errorf(Liveness, "%s", summary)
 }
 
 func earlyWarning(t *trial) {

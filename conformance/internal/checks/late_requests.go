@@ -250,13 +250,6 @@ func (t *trial) lateOrphan(observer locker.Locker) {
 	t.release(observer, lease)
 }
 
-// warmUp is warm for a Client. The next fault then hits a request, not a handshake.
-func (t *trial) warmUp(client *locker.Client) {
-	if err := t.hold(client, t.key("warm/"+word(8))).Release(t.ctx); err != nil {
-		t.Errorf(Liveness, "release: %v", err)
-	}
-}
-
 // land delivers the requests that net holds back.
 func (t *trial) land(net *Network) {
 	ctx, cancel := t.timeout(t.TTL / 3)

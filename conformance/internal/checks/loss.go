@@ -77,7 +77,7 @@ func lostBeforeFreed(t *trial) {
 			return lock, granted
 		}
 		t.reportedLost(lose(fmt.Sprintf("%d/asks", i)))
-		net.Heal() // the Client must now work as before
+		t.reconnect(client, net)
 		late[i] = t.expired(lose(fmt.Sprintf("%d/waits for cancellation", i)))
 	})
 	t.inTime(late)

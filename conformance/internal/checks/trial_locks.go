@@ -111,6 +111,21 @@ func (t *trial) hold(client *locker.Client, key string, opts ...locker.Option) *
 	return watch(lock.Context(), lock)
 }
 
+// warmUp is warm for a Client. The next fault then hits a request, not a handshake.
+func (t *trial) warmUp(client *locker.Client, opts ...locker.Option) {
+	if err := t.hold(client, t.key("warm/"+word(8)), opts...).Release(t.ctx); err != nil {
+		t.Errorf(Liveness, "release: %v", err)
+	}
+}
+
+// reconnect heals the network and waits until the Client can take a lock again. When many clients
+// reconnect at once, a server that starts a process for each can take a whole TTL to admit them. So
+// this lock has a long one, and the next lock does not pay for the wait.
+func (t *trial) reconnect(client *locker.Client, net *Network) {
+	net.Heal()
+	t.warmUp(client, locker.WithTTL(t.long))
+}
+
 // endsBy waits for the lock's context to be canceled, which must happen by then, and returns the
 // reason. If the check itself wakes up late, it allows the slack once more.
 func (t *trial) endsBy(lock *watched, then time.Time) locker.Reason {

@@ -4,6 +4,7 @@ package mutation
 
 import (
 	"context"
+	"regexp"
 	"strings"
 	"sync/atomic"
 	"testing"
@@ -35,14 +36,8 @@ func TestSlowResumeIsNotTheBackendsFault(t *testing.T) {
 func TestBriefDelayIsNotStarvation(t *testing.T) {
 	t.Setenv("CI", "true")
 	faketime.Test(t, func(t *testing.T) {
-		h := harnesses["mem"](t)
-		h.TTL = time.Second
-		open := h.Open
 		var delayed atomic.Bool
-		h.Open = func(ctx context.Context, net *checks.Network) (locker.Locker, error) {
-			l, err := open(ctx, net)
-			return delaysOneWait{l, &delayed}, err
-		}
+		h := wrapped(t, func(l locker.Locker) locker.Locker { return delaysOneWait{l, &delayed} })
 		result, err := checks.RunOne(t.Context(), h, "fair")
 		if err != nil || result.Outcome != checks.Skipped || !strings.Contains(result.Seen, "overtaken") {
 			t.Errorf("got %v, %v; want a skip that reports the overtaking", result, err)
@@ -67,4 +62,83 @@ func (d delaysOneWait) Capabilities() locker.Capabilities {
 	caps := d.Locker.Capabilities()
 	caps.Fair = false
 	return caps
+}
+
+func TestSlowReconnectIsNotALoss(t *testing.T) {
+	faketime.Test(t, func(t *testing.T) {
+		h := wrapped(t, func(l locker.Locker) locker.Locker { return &reconnectsSlowly{Locker: l} })
+		result, err := checks.RunOne(t.Context(), h, "lost-before-freed")
+		if err != nil || result.Outcome != checks.Passed {
+			t.Errorf("got %v, %v; want a pass", result, err)
+		}
+	})
+}
+
+// wrapped returns a harness with a TTL of one second, whose Lockers are in wrappers.
+func wrapped(t *testing.T, wrap func(locker.Locker) locker.Locker) checks.Harness {
+	t.Helper()
+	h := harnesses["mem"](t)
+	h.TTL = time.Second
+	open := h.Open
+	h.Open = func(ctx context.Context, net *checks.Network) (locker.Locker, error) {
+		l, err := open(ctx, net)
+		return wrap(l), err
+	}
+	return h
+}
+
+// reconnectsSlowly needs more than a second for the first Acquire after a failed Extend.
+type reconnectsSlowly struct {
+	locker.Locker
+	disconnected atomic.Bool
+}
+
+func (r *reconnectsSlowly) Extend(ctx context.Context, lease locker.Lease) (locker.Lease, error) {
+	renewed, err := r.Locker.Extend(ctx, lease)
+	if err != nil {
+		r.disconnected.Store(true)
+	}
+	return renewed, err
+}
+
+func (r *reconnectsSlowly) Acquire(ctx context.Context, req locker.Request) (locker.Lease, error) {
+	start := time.Now()
+	if r.disconnected.Swap(false) {
+		time.Sleep(1100 * time.Millisecond)
+	}
+	lease, err := r.Locker.Acquire(ctx, req)
+	lease.Start = start
+	return lease, err
+}
+
+func TestSlowNetworkMayCostOnlyAFewLocks(t *testing.T) {
+	for _, test := range []struct {
+		keys string // whose renewals fail
+		want checks.Outcome
+		seen string
+	}{
+		{keys: `/[0-3]/renewed$`, want: checks.Passed, seen: "4 of 10 locks were lost"},
+		{keys: `/[0-4]/renewed$`, want: checks.Failed, seen: "5 of 10 locks were lost"},
+	} {
+		faketime.Test(t, func(t *testing.T) {
+			h := wrapped(t, func(l locker.Locker) locker.Locker { return failsToRenew{l, regexp.MustCompile(test.keys)} })
+			result, err := checks.RunOne(t.Context(), h, "conservative-deadline")
+			if err != nil || result.Outcome != test.want || !strings.Contains(result.Seen, test.seen) {
+				t.Errorf("got %v, %v; want %v with %q", result, err, test.want, test.seen)
+			}
+		})
+	}
+}
+
+// failsToRenew cannot renew the keys that match.
+type failsToRenew struct {
+	locker.Locker
+	keys *regexp.Regexp
+}
+
+func (f failsToRenew) Extend(ctx context.Context, lease locker.Lease) (locker.Lease, error) {
+	if f.keys.MatchString(lease.Key) {
+		return lease, locker.ErrUnavailable
+	}
+	return f.Locker.Extend(ctx, lease)
 }

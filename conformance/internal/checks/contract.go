@@ -7,6 +7,7 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/locker/locker"
@@ -376,16 +377,27 @@ func neighboursSurvive(t *trial) {
 		neighbours[i] = t.acquire(l, t.key(fmt.Sprint(i)), ttl(t.long))
 	})
 
-	replyDelay := delay + t.slack // or after a stall, a call could see its reply before its timeout
+	// Without the slack, a stalled call could see its reply before its timeout.
+	replyDelay := delay + t.slack
 	net.Delay(delay, replyDelay)
 	// A call that ignores its timeout may send many requests, which must not all be that slow.
-	defer time.AfterFunc(2*replyDelay, net.Heal).Stop()
+	var healed atomic.Bool
+	healer := time.AfterFunc(2*replyDelay, func() {
+		healed.Store(true)
+		net.Heal()
+	})
+	defer healer.Stop()
 	interrupt := func(what string, call func(ctx context.Context) error) {
 		ctx, cancel := t.timeout(delay / 2)
 		defer cancel()
+		began := time.Now()
 		err := call(ctx)
-		undone := err == nil && what == "Release" // the Acquire may have sent nothing to undo
-		if !undone && !errors.Is(err, context.DeadlineExceeded) {
+		inTime := healed.Load() && time.Since(began) < replyDelay // the network was no longer slow
+		undone := what == "Release"                               // the Acquire may have sent nothing to undo
+		if err == nil && (inTime || undone) {
+			return
+		}
+		if !errors.Is(err, context.DeadlineExceeded) {
 			t.Errorf(Liveness,
 				"%s with a timeout of %v and a round trip of %v returned %v, want DeadlineExceeded",
 				what, delay/2, delay+replyDelay, err)

@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"math/rand/v2"
-	"slices"
 	"strconv"
 	"sync/atomic"
 	"time"
@@ -213,8 +212,8 @@ func conservativeDeadline(t *trial) {
 	acquireTrips, extendTrips := t.roundTrips(observer, observerNet)
 	// An Acquire takes at most two fifths of the TTL, and an Extend one fifth.
 	forAcquire, forExtend := t.TTL/5/time.Duration(max(2, acquireTrips)), t.TTL/10/time.Duration(extendTrips)
-	losses := make([]error, 10) // of the renewed locks, while the network is only slow
-	t.parallel(len(losses), func(i int) {
+	errs := make([]error, 10) // of the renewed locks, while the network is only slow
+	t.parallel(len(errs), func(i int) {
 		client, _, net := t.spied()
 		t.warmUp(client)
 		net.Delay(forAcquire, forAcquire)
@@ -226,25 +225,34 @@ func conservativeDeadline(t *trial) {
 		lock = t.hold(client, t.key(strconv.Itoa(i)+"/renewed"))
 		net.Delay(forExtend, forExtend)
 		t.pass(t.TTL + rand.N(t.TTL/3))
-		losses[i] = lock.Err()
+		errs[i] = lock.Err()
 		net.Cut()
 		_, granted = t.takeOver(observer, lock, time.Now().Add(t.freed()))
 		t.reportedLost(lock, granted)
 	})
-	t.mostSurvived(losses)
+	t.mostSurvived(errs)
 }
 
-// mostSurvived verifies that a slow network has cost fewer than half of the locks. A backend that
-// gives up on slow replies loses all of them. A correct one can lose a few, because there is hardly
-// time to repeat a request that a busy server has rolled back.
-func (t *trial) mostSurvived(losses []error) {
-	all := len(losses)
-	losses = slices.DeleteFunc(losses, func(err error) bool { return err == nil })
-	if len(losses) == 0 {
+// mostSurvived verifies that fewer than half of the locks have expired on a slow network, and that none
+// was lost in another way. A backend that gives up on slow replies loses all of them. A correct one can
+// lose a few, because there is hardly time to repeat a request that a busy server has rolled back.
+func (t *trial) mostSurvived(errs []error) {
+	var expired []error
+	for _, err := range errs {
+		switch {
+		case err == nil:
+		case t.loss(err).Reason == locker.ReasonExpired:
+			expired = append(expired, err)
+		default:
+			t.Errorf(Liveness, "a lock was lost before its deadline on a slow network: %v", err)
+		}
+	}
+	if len(expired) == 0 {
 		return
 	}
-	summary := fmt.Sprintf("%d of %d locks were lost although Extend takes only a fifth of the TTL: %v", len(losses), all, losses[0])
-	if 2*len(losses) < all {
+	summary := fmt.Sprintf("%d of %d locks expired although Extend takes only a fifth of the TTL: %v",
+		len(expired), len(errs), expired[0])
+	if 2*len(expired) < len(errs) {
 		t.Logf("%s", summary)
 		return
 	}

@@ -14,9 +14,9 @@ import (
 // interruptionChecks verify what a call returns when it is cut short, and what it leaves behind.
 var interruptionChecks = []check{{
 	name: "errors-are-not-answers",
-	clause: "If a connection is reset, a reply is damaged or the context is canceled during any request " +
-		"of a call, the call returns an error or the true result. A plain ErrHeld, a Refuser's " +
-		"ErrRefused and a withdrawal each leave nothing behind.",
+	clause: "If a connection is reset or the context is canceled during any request of a call, the call " +
+		"returns an error or the true result. A damaged reply to an Acquire of a held key is not a grant. " +
+		"A plain ErrHeld, a Refuser's ErrRefused and a withdrawal each leave nothing behind.",
 	long: true,
 	run:  errorsAreNotAnswers,
 }, {

@@ -61,7 +61,8 @@ func serverPause(t *trial) {
 		t.mustBeHeld(observer, lock.Key())
 	} else {
 		t.record(Skipped, "not exercised in full: the short pause took %v of a TTL of %v", took.Round(time.Millisecond), t.TTL)
-		_ = lock.Release(t.ctx) // it may have expired
+		t.isHeld(observer, lock.Key()) // either answer may be right, but the audit reports a grant before the deadline
+		_ = lock.Release(t.ctx)        // it may have expired
 		lock = t.hold(client, t.key("second"))
 	}
 

@@ -119,8 +119,8 @@ func (t *trial) warmUp(client *locker.Client, opts ...locker.Option) {
 }
 
 // reconnect heals the network and waits until the Client can take a lock again. When many clients
-// reconnect at once, a server that starts a process for each can take a whole TTL to admit them. So
-// this lock has a long one, and the next lock does not pay for the wait.
+// reconnect at once, a server that starts a process for each can take a whole TTL to admit them.
+// The warm-up lock has a long TTL, so that it survives this wait.
 func (t *trial) reconnect(client *locker.Client, net *Network) {
 	net.Heal()
 	t.warmUp(client, locker.WithTTL(t.long))

@@ -221,7 +221,7 @@ func fair(t *trial) {
 }
 
 // nobodyStarves lets five clients take a key in a loop. It fails if one waits while the others get
-// the key 100 times, provided that the wait outlasted both a scheduling delay and 50 polls.
+// the key 100 times, provided that the wait outlasted 50 polls plus a scheduling delay.
 func nobodyStarves(t *trial) {
 	const (
 		clients = 5

@@ -4,6 +4,7 @@ package mutation
 
 import (
 	"context"
+	"errors"
 	"regexp"
 	"strings"
 	"sync/atomic"
@@ -28,6 +29,22 @@ func TestSlowResumeIsNotTheBackendsFault(t *testing.T) {
 		result, err := checks.RunOne(t.Context(), h, "server-pause")
 		if err != nil || result.Outcome != checks.Skipped || !strings.Contains(result.Seen, "the short pause took") {
 			t.Errorf("got %v, %v; want a skip that blames the pause", result, err)
+		}
+	})
+}
+
+func TestSlowResumeDoesNotHideAFreedLock(t *testing.T) {
+	faketime.Test(t, func(t *testing.T) {
+		h := harnesses["cas"](t)
+		h.TTL = time.Second
+		resume := h.Server.Resume
+		h.Server.Resume = func(ctx context.Context) error {
+			time.Sleep(2 * h.TTL / 5) // the lock is still valid
+			return errors.Join(h.Server.Wipe(ctx), resume(ctx))
+		}
+		result, err := checks.RunOne(t.Context(), h, "server-pause")
+		if err != nil || !result.Class.Safety() {
+			t.Errorf("got %v, %v; want a safety violation", result, err)
 		}
 	})
 }
@@ -114,14 +131,17 @@ func (r *reconnectsSlowly) Acquire(ctx context.Context, req locker.Request) (loc
 func TestSlowNetworkMayCostOnlyAFewLocks(t *testing.T) {
 	for _, test := range []struct {
 		keys string // whose renewals fail
+		err  error
 		want checks.Outcome
 		seen string
 	}{
-		{keys: `/[0-3]/renewed$`, want: checks.Passed, seen: "4 of 10 locks were lost"},
-		{keys: `/[0-4]/renewed$`, want: checks.Failed, seen: "5 of 10 locks were lost"},
+		{keys: `/[0-3]/renewed$`, err: locker.ErrUnavailable, want: checks.Passed, seen: "4 of 10 locks expired"},
+		{keys: `/[0-4]/renewed$`, err: locker.ErrUnavailable, want: checks.Failed, seen: "5 of 10 locks expired"},
+		{keys: `/0/renewed$`, err: locker.ErrLost, want: checks.Failed, seen: "lost before its deadline"},
 	} {
 		faketime.Test(t, func(t *testing.T) {
-			h := wrapped(t, func(l locker.Locker) locker.Locker { return failsToRenew{l, regexp.MustCompile(test.keys)} })
+			keys := regexp.MustCompile(test.keys)
+			h := wrapped(t, func(l locker.Locker) locker.Locker { return failsToRenew{l, keys, test.err} })
 			result, err := checks.RunOne(t.Context(), h, "conservative-deadline")
 			if err != nil || result.Outcome != test.want || !strings.Contains(result.Seen, test.seen) {
 				t.Errorf("got %v, %v; want %v with %q", result, err, test.want, test.seen)
@@ -134,11 +154,12 @@ func TestSlowNetworkMayCostOnlyAFewLocks(t *testing.T) {
 type failsToRenew struct {
 	locker.Locker
 	keys *regexp.Regexp
+	err  error
 }
 
 func (f failsToRenew) Extend(ctx context.Context, lease locker.Lease) (locker.Lease, error) {
 	if f.keys.MatchString(lease.Key) {
-		return lease, locker.ErrUnavailable
+		return lease, f.err
 	}
 	return f.Locker.Extend(ctx, lease)
 }

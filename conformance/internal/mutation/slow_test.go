@@ -35,8 +35,9 @@ func TestSlowResumeIsNotTheBackendsFault(t *testing.T) {
 
 func TestSlowResumeDoesNotHideAFreedLock(t *testing.T) {
 	faketime.Test(t, func(t *testing.T) {
-		h := harnesses["cas"](t)
-		h.TTL = time.Second
+		// A renewal could tell the holder of its loss before another client tries the key.
+		allKeys := regexp.MustCompile(``)
+		h := wrapped(t, "cas", func(l locker.Locker) locker.Locker { return failsToRenew{l, allKeys, locker.ErrUnavailable} })
 		resume := h.Server.Resume
 		h.Server.Resume = func(ctx context.Context) error {
 			time.Sleep(2 * h.TTL / 5) // the lock is still valid
@@ -54,7 +55,7 @@ func TestBriefDelayIsNotStarvation(t *testing.T) {
 	t.Setenv("CI", "true")
 	faketime.Test(t, func(t *testing.T) {
 		var delayed atomic.Bool
-		h := wrapped(t, func(l locker.Locker) locker.Locker { return delaysOneWait{l, &delayed} })
+		h := wrapped(t, "mem", func(l locker.Locker) locker.Locker { return delaysOneWait{l, &delayed} })
 		result, err := checks.RunOne(t.Context(), h, "fair")
 		if err != nil || result.Outcome != checks.Skipped || !strings.Contains(result.Seen, "overtaken") {
 			t.Errorf("got %v, %v; want a skip that reports the overtaking", result, err)
@@ -83,7 +84,7 @@ func (d delaysOneWait) Capabilities() locker.Capabilities {
 
 func TestSlowReconnectIsNotALoss(t *testing.T) {
 	faketime.Test(t, func(t *testing.T) {
-		h := wrapped(t, func(l locker.Locker) locker.Locker { return &reconnectsSlowly{Locker: l} })
+		h := wrapped(t, "mem", func(l locker.Locker) locker.Locker { return &reconnectsSlowly{Locker: l} })
 		result, err := checks.RunOne(t.Context(), h, "lost-before-freed")
 		if err != nil || result.Outcome != checks.Passed {
 			t.Errorf("got %v, %v; want a pass", result, err)
@@ -92,9 +93,9 @@ func TestSlowReconnectIsNotALoss(t *testing.T) {
 }
 
 // wrapped returns a harness with a TTL of one second, whose Lockers are in wrappers.
-func wrapped(t *testing.T, wrap func(locker.Locker) locker.Locker) checks.Harness {
+func wrapped(t *testing.T, harness string, wrap func(locker.Locker) locker.Locker) checks.Harness {
 	t.Helper()
-	h := harnesses["mem"](t)
+	h := harnesses[harness](t)
 	h.TTL = time.Second
 	open := h.Open
 	h.Open = func(ctx context.Context, net *checks.Network) (locker.Locker, error) {
@@ -141,7 +142,7 @@ func TestSlowNetworkMayCostOnlyAFewLocks(t *testing.T) {
 	} {
 		faketime.Test(t, func(t *testing.T) {
 			keys := regexp.MustCompile(test.keys)
-			h := wrapped(t, func(l locker.Locker) locker.Locker { return failsToRenew{l, keys, test.err} })
+			h := wrapped(t, "mem", func(l locker.Locker) locker.Locker { return failsToRenew{l, keys, test.err} })
 			result, err := checks.RunOne(t.Context(), h, "conservative-deadline")
 			if err != nil || result.Outcome != test.want || !strings.Contains(result.Seen, test.seen) {
 				t.Errorf("got %v, %v; want %v with %q", result, err, test.want, test.seen)

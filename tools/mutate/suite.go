@@ -216,7 +216,8 @@ func (s *suite) run(m mutant, batch []*check) (_ result, last int, _ error) {
 	for _, c := range batch {
 		names = append(names, c.name)
 	}
-	output, cpu, err := s.exec(m.id, cpuLimit, "-test.v", "-test.failfast", "-checks", strings.Join(names, ","))
+	output, cpu, err := s.exec(m.id, cpuLimit, "-test.v", "-test.failfast", "-test.run", "^"+testName,
+		"-checks", strings.Join(names, ","))
 	if err == nil {
 		return result{Outcome: survived}, len(batch) - 1, nil
 	}

@@ -367,3 +367,13 @@ func (c client) expect(want string) {
 		c.t.Fatalf("got the reply %q (%v), want %q", reply, err, want)
 	}
 }
+
+func TestMissingDriverFailsTheStart(t *testing.T) {
+	Redis(t, RedisOptions{Private: true}) // skips the test if Redis is not installed
+	defer RegisterRedisDriver(redisDriver)
+	RegisterRedisDriver(nil)
+	_, err := StartSentinelGroup(t.Context(), SentinelOptions{})
+	if !errors.Is(err, errNoDriver) || errors.Is(err, context.DeadlineExceeded) {
+		t.Errorf("got %v, want an error that names the driver, without a timeout", err)
+	}
+}

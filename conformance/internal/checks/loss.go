@@ -47,8 +47,8 @@ var lossChecks = []check{
 	},
 	{
 		name: "quiet-after-release",
-		clause: "No request mentions a lock after Release returns. A Release that races with a " +
-			"renewal succeeds and leaves nothing behind.",
+		clause: "No request mentions a lock once its Release has had time to reach every server. " +
+			"A Release that races with a renewal succeeds and leaves nothing behind.",
 		run: quietAfterRelease,
 	},
 	{
@@ -240,8 +240,11 @@ func (t *trial) quiet(observer locker.Locker) {
 		t.Errorf(Liveness, "release: %v", err)
 	}
 
-	tries, naming := spy.tries.Load(), net.Naming(key)
-	t.pass(t.soon()) // lets the transport send its acknowledgments
+	tries := spy.tries.Load()
+	// The transport may still send acknowledgments, and a Release that a majority has confirmed may
+	// still be on its way to the other servers.
+	t.pass(t.soon())
+	naming := net.Naming(key)
 	before, idleBefore := net.Stats(), idleNet.Stats()
 	t.pass(t.TTL) // three renewal intervals
 	after, idleAfter := net.Stats(), idleNet.Stats()

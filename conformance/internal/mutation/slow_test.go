@@ -164,3 +164,37 @@ func (f failsToRenew) Extend(ctx context.Context, lease locker.Lease) (locker.Le
 	}
 	return f.Locker.Extend(ctx, lease)
 }
+
+// A backend with several servers returns from Release when a majority has replied.
+func TestReleaseMayReachAServerAMomentLater(t *testing.T) {
+	for _, test := range []struct {
+		delay time.Duration
+		want  checks.Outcome
+		seen  string
+	}{
+		{delay: 5 * time.Millisecond, want: checks.Passed},
+		{delay: 900 * time.Millisecond, want: checks.Failed, seen: "mentioned the key after its release"},
+	} {
+		faketime.Test(t, func(t *testing.T) {
+			h := wrapped(t, "http", func(l locker.Locker) locker.Locker { return releasesAgain{l, test.delay} })
+			result, err := checks.RunOne(t.Context(), h, "quiet-after-release")
+			if err != nil || result.Outcome != test.want || !strings.Contains(result.Seen, test.seen) {
+				t.Errorf("after %v: got %v, %v; want %v with %q", test.delay, result, err, test.want, test.seen)
+			}
+		})
+	}
+}
+
+// releasesAgain repeats the release of the key that quiet-after-release watches, after a delay.
+type releasesAgain struct {
+	locker.Locker
+	delay time.Duration
+}
+
+func (r releasesAgain) Release(ctx context.Context, lease locker.Lease) error {
+	err := r.Locker.Release(ctx, lease)
+	if strings.HasSuffix(lease.Key, "/quiet") {
+		time.AfterFunc(r.delay, func() { _ = r.Locker.Release(context.WithoutCancel(ctx), lease) })
+	}
+	return err
+}

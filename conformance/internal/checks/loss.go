@@ -47,8 +47,9 @@ var lossChecks = []check{
 	},
 	{
 		name: "quiet-after-release",
-		clause: "No request mentions a lock once its Release has had time to reach every server. " +
-			"A Release that races with a renewal succeeds and leaves nothing behind.",
+		clause: "No request mentions a lock after Release returns. In a leaderless cluster, the release " +
+			"has one more round trip and a scheduling delay to reach the last members. A Release that " +
+			"races with a renewal succeeds and leaves nothing behind.",
 		run: quietAfterRelease,
 	},
 	{
@@ -241,10 +242,11 @@ func (t *trial) quiet(observer locker.Locker) {
 	}
 
 	tries := spy.tries.Load()
-	// The transport may still send acknowledgments, and a Release that a majority has confirmed may
-	// still be on its way to the other servers.
-	t.pass(t.soon())
+	if t.Cluster.independent() {
+		t.pass(t.soon()) // lets a Release that a majority has confirmed reach the other members
+	}
 	naming := net.Naming(key)
+	t.pass(t.soon()) // lets the transport send its acknowledgments
 	before, idleBefore := net.Stats(), idleNet.Stats()
 	t.pass(t.TTL) // three renewal intervals
 	after, idleAfter := net.Stats(), idleNet.Stats()

@@ -35,7 +35,8 @@ func TestSlowResumeIsNotTheBackendsFault(t *testing.T) {
 
 func TestSlowResumeDoesNotHideAFreedLock(t *testing.T) {
 	faketime.Test(t, func(t *testing.T) {
-		// A renewal could tell the holder of its loss before another client tries the key.
+		// Make every renewal fail. Otherwise one could tell the holder of its loss before another
+		// client tries the key, which is not a violation.
 		allKeys := regexp.MustCompile(``)
 		h := wrapped(t, "cas", func(l locker.Locker) locker.Locker { return failsToRenew{l, allKeys, locker.ErrUnavailable} })
 		resume := h.Server.Resume
@@ -165,21 +166,31 @@ func (f failsToRenew) Extend(ctx context.Context, lease locker.Lease) (locker.Le
 	return f.Locker.Extend(ctx, lease)
 }
 
-// A backend with several servers returns from Release when a majority has replied.
-func TestReleaseMayReachAServerAMomentLater(t *testing.T) {
+// A backend on a leaderless cluster returns from Release when a majority has replied. No other
+// backend has a reason to mention the key afterwards.
+func TestOnlyALeaderlessClusterMayReleaseAMomentLater(t *testing.T) {
+	t.Setenv("CI", "true") // a slack of 500 ms
+	noFault := func(context.Context) error { return nil }
+	member := checks.Server{Pause: noFault, Resume: noFault, Kill: noFault, Start: noFault}
+	leaderless := checks.Cluster{Members: []checks.Server{member, member, member}}
+	const reported = "mentioned the key after its release"
 	for _, test := range []struct {
-		delay time.Duration
-		want  checks.Outcome
-		seen  string
+		name    string
+		cluster checks.Cluster
+		delay   time.Duration
+		want    checks.Outcome
+		seen    string
 	}{
-		{delay: 5 * time.Millisecond, want: checks.Passed},
-		{delay: 900 * time.Millisecond, want: checks.Failed, seen: "mentioned the key after its release"},
+		{name: "one server", delay: 5 * time.Millisecond, want: checks.Failed, seen: reported},
+		{name: "within the slack", cluster: leaderless, delay: 450 * time.Millisecond, want: checks.Passed},
+		{name: "after the slack", cluster: leaderless, delay: 550 * time.Millisecond, want: checks.Failed, seen: reported},
 	} {
 		faketime.Test(t, func(t *testing.T) {
 			h := wrapped(t, "http", func(l locker.Locker) locker.Locker { return releasesAgain{l, test.delay} })
+			h.Cluster = test.cluster
 			result, err := checks.RunOne(t.Context(), h, "quiet-after-release")
 			if err != nil || result.Outcome != test.want || !strings.Contains(result.Seen, test.seen) {
-				t.Errorf("after %v: got %v, %v; want %v with %q", test.delay, result, err, test.want, test.seen)
+				t.Errorf("%s: got %v, %v; want %v with %q", test.name, result, err, test.want, test.seen)
 			}
 		})
 	}

@@ -368,12 +368,17 @@ func (c client) expect(want string) {
 	}
 }
 
+// This test replaces the package's driver, so it must not run in parallel.
 func TestMissingDriverFailsTheStart(t *testing.T) {
 	Redis(t, RedisOptions{Private: true}) // skips the test if Redis is not installed
 	defer RegisterRedisDriver(redisDriver)
 	RegisterRedisDriver(nil)
-	_, err := StartSentinelGroup(t.Context(), SentinelOptions{})
-	if !errors.Is(err, errNoDriver) || errors.Is(err, context.DeadlineExceeded) {
+	group, err := StartSentinelGroup(t.Context(), SentinelOptions{})
+	if err == nil {
+		t.Fatalf("the group started without a driver; stopping it: %v", group.Stop())
+	}
+	namesDriver := errors.Is(err, errNoDriver) && strings.Contains(err.Error(), "redistest")
+	if !namesDriver || errors.Is(err, context.DeadlineExceeded) {
 		t.Errorf("got %v, want an error that names the driver, without a timeout", err)
 	}
 }

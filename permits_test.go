@@ -435,3 +435,14 @@ func TestWrongInspectionRefusesNoPermit(t *testing.T) {
 		}
 	})
 }
+
+func TestTryThatCannotConfirmEverySlotReportsHeld(t *testing.T) {
+	bubble(t, func(t *testing.T) {
+		s, _, _ := fullSemaphore(t, locker.MaxPermits)
+		s.on("acquire", always(travels(time.Millisecond, time.Millisecond)))
+		ctx, cancel := context.WithTimeout(t.Context(), 51*time.Millisecond)
+		defer cancel()
+		_, err := newClient(t, inspectable{s}).Acquire(ctx, "k", locker.WithPermits(locker.MaxPermits), locker.WithNoWait())
+		matches(t, err, locker.ErrHeld)
+	})
+}

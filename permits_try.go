@@ -3,6 +3,7 @@ package locker
 import (
 	"context"
 	"errors"
+	"fmt"
 	"sync"
 )
 
@@ -49,7 +50,12 @@ func (c *Client) tryPermit(ctx, wait context.Context, key string, s *settings) (
 		if misses.heldSince(slot, began) {
 			continue
 		}
-		if l, err := try(slot); !errors.Is(err, ErrHeld) {
+		l, err := try(slot)
+		outOfTime := errors.Is(err, context.DeadlineExceeded) && !namesCause(err)
+		if outOfTime { // the inspections and the attempts so far agree
+			return nil, fmt.Errorf("%w: %w", err, &HeldError{Key: key})
+		}
+		if !errors.Is(err, ErrHeld) {
 			return l, err
 		}
 	}

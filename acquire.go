@@ -8,6 +8,7 @@ import (
 
 	"github.com/google/uuid"
 
+	"github.com/locker/locker/internal/backlog"
 	"github.com/locker/locker/internal/pace"
 )
 
@@ -128,7 +129,8 @@ func (c *Client) attempt(ctx, wait context.Context, name string, slot int, s *se
 
 	sent := time.Now()
 	before := c.clock.Now()
-	lease, err := c.locker.Acquire(wait, req)
+	queued := func() []time.Time { return c.queue.deadlines(key) }
+	lease, err := c.locker.Acquire(backlog.With(wait, queued), req)
 	granted := err == nil
 	if granted {
 		err = l.confirm(wait, lease, before)

@@ -19,7 +19,7 @@ const self = "github.com/locker/locker"
 // library, internal/pace and the same tree: packages of this module by path, and other modules by
 // name. An entry that ends in a slash allows a whole tree. The nearest enclosing rule applies.
 var importRules = map[string][]string{
-	".": {"internal/clock", "internal/ticket", "internal/locklog", "internal/lockurl", "internal/polling", "internal/renewal", "github.com/google/uuid"},
+	".": {"internal/backlog", "internal/clock", "internal/ticket", "internal/locklog", "internal/lockurl", "internal/polling", "internal/renewal", "github.com/google/uuid"},
 
 	"internal/pace": {},
 
@@ -28,6 +28,8 @@ var importRules = map[string][]string{
 	"internal/lockurl": {},
 
 	"internal/polling": {},
+
+	"internal/backlog": {},
 
 	"internal/locklog": {},
 
@@ -48,7 +50,7 @@ var importRules = map[string][]string{
 
 	"pgbackend": {".", "internal/clock", "internal/backend/", "github.com/jackc/pgx/v5"},
 
-	"casbackend": {".", "internal/backend", "internal/polling"},
+	"casbackend": {".", "internal/backend", "internal/backlog", "internal/polling"},
 
 	"kubebackend": {".", "internal/clock", "internal/backend/", "casbackend"},
 
@@ -78,6 +80,8 @@ var importRules = map[string][]string{
 		".", "filebackend", "redisbackend", "etcdbackend", "pgbackend", "sqlbackend/",
 		"github.com/redis/go-redis/v9", "go.etcd.io/etcd/client/v3", "github.com/jackc/pgx/v5",
 	},
+
+	"internal/compat/workload": {".", "job", "casbackend", "membackend"},
 
 	"internal/servertest": {
 		".", "conformance", "redisbackend", "etcdbackend", "pgbackend",

@@ -20,7 +20,7 @@ import (
 //   - While it is the first waiter, it also waits at the server for one slot, the target. Otherwise
 //     clients that keep retaking their permits could starve it.
 func (c *Client) awaitPermit(ctx, wait context.Context, key string, s *settings) (*Lock, error) {
-	sem, w := c.joinSemaphore(key, s.permits)
+	sem, w := c.joinSemaphore(wait, key, s.permits)
 	defer sem.leave(w)
 	once := *s
 	once.noWait = true
@@ -169,6 +169,8 @@ type permitWaiter struct {
 	element *list.Element // its place in semaphore.waiters
 	offer   int           // the slot to try, or noSlot
 	wake    chan struct{} // the result of next may have changed
+
+	deadline time.Time // of its wait; zero if it has none
 }
 
 // notify signals a channel with a buffer of one, unless a signal is already pending.
@@ -180,7 +182,7 @@ func notify(wake chan<- struct{}) {
 }
 
 // joinSemaphore adds a waiter, which must call leave.
-func (c *Client) joinSemaphore(key string, permits int) (*semaphore, *permitWaiter) {
+func (c *Client) joinSemaphore(wait context.Context, key string, permits int) (*semaphore, *permitWaiter) {
 	c.semaphores.mu.Lock()
 	defer c.semaphores.mu.Unlock()
 	id := semaphoreID{key, permits}
@@ -200,6 +202,7 @@ func (c *Client) joinSemaphore(key string, permits int) (*semaphore, *permitWait
 		c.semaphores.all[id] = sem
 	}
 	w := &permitWaiter{offer: noSlot, wake: make(chan struct{}, 1)}
+	w.deadline, _ = wait.Deadline()
 	w.element = sem.waiters.PushBack(w)
 	sem.handOut()
 	return sem, w
@@ -230,6 +233,18 @@ func (s *semaphores) released(l *Lock) {
 	if sem := s.all[semaphoreID{l.key, l.settings.permits}]; sem != nil {
 		sem.offer(l.slot)
 	}
+}
+
+// deadlines returns those of the callers that wait for the release of l's permit, in order.
+func (s *semaphores) deadlines(l *Lock) (deadlines []time.Time) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if sem := s.all[semaphoreID{l.key, l.settings.permits}]; sem != nil {
+		for e := sem.waiters.Front(); e != nil; e = e.Next() {
+			deadlines = append(deadlines, e.Value.(*permitWaiter).deadline)
+		}
+	}
+	return deadlines
 }
 
 // waitersFor returns how many callers wait in this Client for a permit that key's slot would give them.

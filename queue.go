@@ -4,6 +4,7 @@ import (
 	"container/list"
 	"context"
 	"sync"
+	"time"
 )
 
 // queue limits the requests that a Client sends for one key. A goroutine that may send one has a
@@ -40,6 +41,8 @@ type place struct {
 	called chan struct{} // closed when the wait is over
 	shared bool          // the waiter is a reader
 	turn   bool          // the waiter received a turn; false after disperse
+
+	deadline time.Time // of its wait; zero if it has none
 }
 
 // hasTurnFor reports whether a turn is free for a reader or a writer.
@@ -87,6 +90,7 @@ func (q *queue) take(ctx context.Context, key string, shared bool) (turn bool, e
 		return true, nil
 	}
 	p := &place{called: make(chan struct{}), shared: shared}
+	p.deadline, _ = ctx.Deadline()
 	element := l.waiting.PushBack(p)
 	q.mu.Unlock()
 
@@ -235,6 +239,18 @@ func (q *queue) waiters(key string) (queued, sent int) {
 		return l.waiting.Len(), 0
 	}
 	return l.waiting.Len(), l.turns
+}
+
+// deadlines returns those of the goroutines that wait for a turn, in order.
+func (q *queue) deadlines(key string) (deadlines []time.Time) {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	if l, ok := q.lines[key]; ok {
+		for e := l.waiting.Front(); e != nil; e = e.Next() {
+			deadlines = append(deadlines, e.Value.(*place).deadline)
+		}
+	}
+	return deadlines
 }
 
 // pass gives up a turn that has no lock.

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"time"
 
+	"github.com/locker/locker/internal/backlog"
 	"github.com/locker/locker/internal/pace"
 )
 
@@ -99,6 +100,9 @@ func (l *Lock) giveUp(ctx context.Context, minHold time.Duration) error {
 	l.mu.Lock()
 	l.passTurn()
 	l.mu.Unlock()
+	if l.settings.permits > 1 { // a permit is offered to the next caller only after its release
+		bounded = backlog.With(bounded, func() []time.Time { return l.client.semaphores.deadlines(l) })
+	}
 	err = l.client.releaseLease(bounded, l.lease, l.settings)
 	l.forget()
 	if errors.Is(err, ErrLost) {

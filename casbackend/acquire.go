@@ -62,9 +62,8 @@ type acquisition struct {
 	seen     Entry         // by the latest look
 	lookTook time.Duration // how long that took
 
-	follows   *lastRelease // this Backend's release that preceded the latest look, or nil
-	endedTurn time.Time    // the start of the turn that this call has ended, if any
-	demand    *demand      // nil until the key is refused
+	follows *lastRelease // this Backend's release that preceded the latest look, or nil
+	demand  *demand      // nil until the key is refused
 }
 
 // Many locks are held briefly, so a waiter's first pauses are short: 1/8 and 3/8 of the poll interval.
@@ -87,7 +86,10 @@ func (a *acquisition) run(ctx context.Context) (locker.Lease, error) {
 		switch {
 		case err == nil:
 			return lease, nil
-		case errors.Is(err, locker.ErrHeld) && !a.req.NoWait:
+		case errors.Is(err, locker.ErrHeld) && a.req.NoWait:
+			a.noteRefusal(a.seen.Token)
+			return locker.Lease{}, err
+		case errors.Is(err, locker.ErrHeld):
 			held = err
 			nextNotice := a.noteRefusal(a.seen.Token)
 			w.pause(ctx, jitter(delay), a.seen, a.lookBy(ctx, nextNotice))
@@ -182,6 +184,7 @@ func (a *acquisition) decide(ctx context.Context, lease *locker.Lease, e Entry) 
 func (a *acquisition) noteGrant(lease *locker.Lease, took time.Duration) {
 	state := lease.State.(lastWrite)
 	state.turn = a.turnOf(*lease, a.seen.Token)
+	state.granted = time.Now()
 	state.grantTook = took
 	lease.State = state
 	if d, ok := a.demands.get(lease.Key); ok {

@@ -8,9 +8,10 @@
 // An error that matches [ErrTransient] gets the call up to two more tries.
 //
 // An uncontended Acquire takes two requests. Extend and Release take one each. Waiters are not
-// queued. A waiter that keeps being overtaken says so in a record of its own. A Backend that keeps
-// reacquiring a key reads that record once in sixteen poll intervals, and if another process waits,
-// leaves the key free for one. If Acquire has no time for that pause, the next Release makes it.
+// queued. A Backend that keeps reacquiring a key leaves it free for about one poll interval in
+// sixteen. If Acquire has no time for that pause, the next Release makes it. The pause is shortened to
+// fit the deadlines of the process's own calls, unless another process keeps being overtaken and has
+// said so in a record of its own.
 //
 // Only the store's clock decides when a lease expires. Setting it forward shortens leases.
 //

@@ -138,6 +138,7 @@ type lastWrite struct {
 	version   Version
 	expires   time.Time     // by the local clock, and no later than at the store
 	turn      turn          // to which the grant belongs
+	granted   time.Time     // when Acquire got the lease; zero after a Transfer
 	grantTook time.Duration // how long the look took that got the lease
 }
 

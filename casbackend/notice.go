@@ -12,8 +12,11 @@ import (
 	"github.com/locker/locker/internal/pace"
 )
 
-// A notice tells a process that keeps retaking a key that another one is waiting; see turn.go. It is a
-// record of its own, so that the lock's record is written only by its holders. It has no TTL, so
+// A notice tells a process that keeps retaking a key that another one is waiting. That process then
+// ends its turn even at the expense of its own callers; see turn.go. A process of release aa30b7e ends
+// its turn only for a notice.
+//
+// A notice is a record of its own, so that only holders write the lock's record. It has no TTL, so
 // every version of this package treats it as a free key, leaves it out of List and deletes it in time.
 // Its Holder is the token of the grant that the waiter saw last.
 //
@@ -89,8 +92,8 @@ func (b *Backend) postNotice(ctx context.Context, key string, behind uint64) {
 // pollsBeforeNotice lets a waiter try its luck first, so that ordinary contention writes nothing.
 const pollsBeforeNotice = 4
 
-// demand follows the waits of this Backend for one key, since it last had that key. It spans calls,
-// so that a process that repeats short waits gets its turn too.
+// demand follows the calls of this Backend for one key, since it last had that key. It spans calls,
+// so that a process that repeats tries or short waits gets its turn too.
 type demand struct {
 	mu sync.Mutex
 	demandState

@@ -6,36 +6,42 @@ import (
 	"time"
 
 	"github.com/locker/locker"
-	"github.com/locker/locker/internal/pace"
+	"github.com/locker/locker/internal/backlog"
 )
 
-// A Backend that takes a key back as soon as it has released it would starve processes that poll.
-// So such a run of grants is divided into turns. At the end of each, the Backend reads the key's
-// notice, and leaves the key free for one poll if another process is waiting.
+// A Backend that takes a key back as soon as it has released it would starve other processes. It
+// cannot know of them all, because a single try leaves no trace. So it divides its grants into turns
+// of about pollsPerTurn poll intervals, and leaves the key free for the last of those.
 //
-// Acquire does that if it has time. Otherwise it takes the key and leaves the job to Release.
+// The next Acquire makes that pause, as far as it has time. If it cuts the pause short, the Release of
+// its lease makes another.
 const pollsPerTurn = 16
+
+// maxCutShort ends a turn without a whole pause, because some callers never have time for one.
+const maxCutShort = 4
 
 func (b *Backend) turnLength() time.Duration { return pollsPerTurn * b.opts.PollInterval }
 
 // turn is a run of grants of one key to this Backend, each within a poll of the previous release.
 type turn struct {
-	began      time.Time
-	firstToken uint64
-	overdue    bool // it is over, but Acquire had no time to yield
-	cutShort   int  // how many of Release's pauses ended early, because a caller could not wait longer
+	firstToken  uint64
+	held        time.Duration // by all its grants that have ended
+	longestHold time.Duration
+	cutShort    int // how many grants came after it was over
 }
 
-// maxCutShort ends a turn without a whole pause. The waiter may have left.
-const maxCutShort = 4
+// isOver reports whether the pause is due. It is made at the release that comes closest to its time.
+func (b *Backend) isOver(t turn) bool {
+	return t.held+t.longestHold/2 >= b.turnLength()-b.opts.PollInterval
+}
 
 // lastRelease is this Backend's latest release of a key.
 type lastRelease struct {
 	turn
 	token     uint64
 	grantTook time.Duration             // an estimate for the next grant
+	demanded  bool                      // a notice says that another process waits
 	ended     atomic.Pointer[time.Time] // when the store replied; nil until then
-	yielding  chan struct{}             // nil unless Release leaves the key to a waiter; closed when it is done
 }
 
 // recentRelease returns the release that a grant of the key would follow within a turn, or nil.
@@ -50,49 +56,26 @@ func (b *Backend) recentRelease(key string) *lastRelease {
 	return last
 }
 
-// pollsToYield is the time that Acquire needs to end a turn, in poll intervals. It covers the read of
-// the notice, the pause, and a wait for the other process.
-const pollsToYield = 3
-
-// giveWay lets another process have the key, if it is that process's turn. It never makes the call
-// fail: it returns in time for a last look.
+// giveWay leaves the key to other processes for one poll, if this Backend's turn is over.
 func (a *acquisition) giveWay(ctx context.Context) {
-	last := a.recentRelease(a.req.Key)
-	a.follows = last
-	if last == nil {
-		return
-	}
-	if last.yielding != nil {
-		a.awaitYield(ctx, last)
-		return
-	}
-	alreadyEnded := last.began.Equal(a.endedTurn)
-	if alreadyEnded || !a.isOver(last.turn) {
-		return
-	}
-	canPause := !a.req.NoWait && a.timeToSpare(ctx) > pollsToYield*a.opts.PollInterval
-	if !canPause {
-		return // turnOf marks the turn as overdue, so that Release ends it
-	}
-	a.endedTurn = last.began
-	if a.hasWaiter(ctx, a.req.Key, last.turn) {
-		pace.Sleep(ctx, a.opts.PollInterval)
-	}
+	began := time.Now()
+	limit := 2 * a.opts.PollInterval // in case the release hangs
+	pauseWhile(ctx, limit, func() time.Duration {
+		last := a.recentRelease(a.req.Key)
+		a.follows = last
+		switch {
+		case last == nil, !a.isOver(last.turn):
+			return 0
+		case last.demanded:
+			return a.timeToSpare(ctx)
+		case a.req.NoWait: // a try that is put off could collide with the next
+			return 0
+		}
+		own, _ := ctx.Deadline()
+		queue := append([]time.Time{own}, backlog.Deadlines(ctx)...)
+		return min(harmlessPause(queue, began, last.longestHold), a.timeToSpare(ctx))
+	})
 }
-
-// awaitYield waits while a Release leaves the key to another process, or until the last look is due.
-func (a *acquisition) awaitYield(ctx context.Context, last *lastRelease) {
-	ctx, cancel := context.WithTimeout(ctx, a.timeToSpare(ctx))
-	defer cancel()
-	select {
-	case <-last.yielding:
-		a.follows = nil
-	case <-ctx.Done():
-	}
-}
-
-// isOver reports whether t has lasted for a whole turn.
-func (b *Backend) isOver(t turn) bool { return time.Since(t.began) >= b.turnLength() }
 
 // turnOf returns the turn of a grant that has replaced the one with the previous token.
 func (a *acquisition) turnOf(lease locker.Lease, previous uint64) turn {
@@ -100,41 +83,44 @@ func (a *acquisition) turnOf(lease locker.Lease, previous uint64) turn {
 	if last == nil || last.token != previous { // the release may have begun after giveWay
 		last = a.recentRelease(lease.Key)
 	}
-	fresh := turn{began: lease.Start, firstToken: lease.Token}
 	retaken := last != nil && last.token == previous // nobody has held the key since that release
-	if !retaken || last.began.Equal(a.endedTurn) {
-		return fresh
+	if !retaken || last.cutShort == maxCutShort {
+		return turn{firstToken: lease.Token}
 	}
 	t := last.turn
-	t.overdue = a.isOver(t)
-	if last.yielding != nil {
+	if a.isOver(t) {
 		t.cutShort++
-	}
-	if t.cutShort == maxCutShort {
-		return fresh
 	}
 	return t
 }
 
-// releaseInTurn releases a lease. If its turn is overdue and another process waits, it then leaves
-// the key to that process for one poll, and holds back this Backend's own callers meanwhile.
+// releaseInTurn releases a lease. If its Acquire has cut a pause short, it then keeps the caller from
+// the key for one poll.
 func (b *Backend) releaseInTurn(ctx context.Context, lease locker.Lease) error {
 	state, _ := lease.State.(lastWrite)
 	last := &lastRelease{turn: state.turn, token: lease.Token, grantTook: state.grantTook}
-	if last.overdue {
-		if b.hasWaiter(ctx, lease.Key, last.turn) {
-			last.yielding = make(chan struct{})
-			defer close(last.yielding)
-		} else {
-			last.turn = turn{began: time.Now(), firstToken: lease.Token}
-		}
+	if !state.granted.IsZero() {
+		hold := time.Since(state.granted) + state.grantTook
+		last.held += hold
+		last.longestHold = max(last.longestHold, hold)
+	}
+	owesPause := last.cutShort > 0
+	if owesPause {
+		last.demanded = b.hasWaiter(ctx, lease.Key, last.turn)
 	}
 	// A Client starts its next Acquire while the Release is still running.
 	b.releases.put(lease.Key, last)
 	err := b.release(ctx, lease)
 	last.ended.Store(new(time.Now()))
-	if err == nil && last.yielding != nil {
-		pace.Sleep(ctx, b.opts.PollInterval)
+	if err != nil || !owesPause {
+		return err
 	}
-	return err
+	began := time.Now()
+	pauseWhile(ctx, b.opts.PollInterval, func() time.Duration {
+		if last.demanded {
+			return forever
+		}
+		return harmlessPause(backlog.Deadlines(ctx), began, last.longestHold)
+	})
+	return nil
 }

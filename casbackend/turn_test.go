@@ -76,25 +76,28 @@ func (r retaker) start(f fixture, report func(time.Duration, error)) (stop func(
 	}
 }
 
-// queued is how long a call waits for the process's other goroutines.
-func (r retaker) queued() time.Duration { return time.Duration(r.goroutines-1) * r.hold }
-
 func (f fixture) acquireWithin(b *Backend, wait time.Duration) (locker.Lease, error) {
 	ctx, cancel := context.WithTimeout(f.Context(), wait)
 	defer cancel()
 	return b.Acquire(ctx, request("k"))
 }
 
-func TestLoneProcessNeverPauses(t *testing.T) {
-	for _, r := range retakers {
+func TestLoneProcessIsNeverRefused(t *testing.T) {
+	tight := []retaker{{1, time.Second, time.Millisecond}, {3, 50 * time.Millisecond, 110 * time.Millisecond}, {30, 50 * time.Millisecond, 1500 * time.Millisecond}}
+	for _, r := range append(tight, retakers...) {
 		run(t, func(f fixture) {
+			var calls atomic.Int32
 			stop := r.start(f, func(took time.Duration, err error) {
-				if err != nil || took > r.queued() {
+				calls.Add(1)
+				if err != nil {
 					f.Errorf("%+v: a call took %v and returned %v", r, took, err)
 				}
 			})
-			time.Sleep(11 * time.Second)
+			time.Sleep(30 * time.Second)
 			stop()
+			if worked := time.Duration(calls.Load()) * r.hold; worked < 27*time.Second {
+				f.Errorf("%+v: the process held the key for only %v of 30s", r, worked)
+			}
 			if records := f.store.all(); len(records) != 1 {
 				f.Errorf("%+v: the process wrote %v", r, records)
 			}
@@ -129,28 +132,71 @@ func TestRetakerYieldsToWaiter(t *testing.T) {
 	}
 }
 
-func TestWaiterThatLeftCausesNoRefusalAndIsForgotten(t *testing.T) {
+// noNotices is the Store of a process that posts none, as in releases before aa30b7e.
+type noNotices struct{ Store }
+
+func (s noNotices) Put(ctx context.Context, key string, old Version, rec Record) (Version, error) {
+	if isReserved(key) {
+		return "", ErrConflict
+	}
+	return s.Store.Put(ctx, key, old, rec)
+}
+
+func TestRetakerYieldsToUnknownWaiter(t *testing.T) {
+	for _, r := range append([]retaker{{1, 30 * time.Second, time.Hour}, {30, 50 * time.Millisecond, time.Minute}}, retakers...) {
+		t.Run(fmt.Sprint(r), func(t *testing.T) {
+			run(t, func(f fixture) {
+				defer r.start(f, func(time.Duration, error) {})()
+				waiter := f.open(noNotices{&distant{Store: f.store, delay: time.Millisecond}})
+				limit := 2*waiter.turnLength() + r.hold
+				if r.goroutines > 1 && r.wait < time.Second { // its pauses are short, and a poll can miss them
+					limit *= 10
+				}
+				for range 5 {
+					time.Sleep(time.Second)
+					lease, err := f.acquireWithin(waiter, limit)
+					f.want(err, nil)
+					f.want(waiter.Release(f.Context(), lease), nil)
+				}
+			})
+		})
+	}
+}
+
+// Each try comes from a new process, as from cron.
+func TestRetakerYieldsToTries(t *testing.T) {
 	for _, r := range retakers {
 		run(t, func(f fixture) {
-			var slow atomic.Int32
-			stop := r.start(f, func(took time.Duration, err error) {
+			defer r.start(f, func(time.Duration, error) {})()
+			granted := 0
+			for range 500 {
+				time.Sleep(203 * time.Millisecond)
+				b, req := f.open(&distant{Store: f.store, delay: time.Millisecond}), request("k")
+				req.NoWait = true
+				if lease, err := b.Acquire(f.Context(), req); err == nil {
+					granted++
+					f.want(b.Release(f.Context(), lease), nil)
+				}
+			}
+			if granted < 15 {
+				f.Errorf("%+v: %d of 500 tries got the key, want about one in sixteen", r, granted)
+			}
+		})
+	}
+}
+
+func TestWaiterThatLeftCausesNoRefusal(t *testing.T) {
+	for _, r := range retakers {
+		run(t, func(f fixture) {
+			defer r.start(f, func(_ time.Duration, err error) {
 				if errors.Is(err, locker.ErrHeld) && r.goroutines == 1 {
 					f.Errorf("%+v: %v", r, err)
 				}
-				if took > r.queued() {
-					slow.Add(1)
-				}
-			})
+			})()
 			time.Sleep(time.Millisecond)
 			_, err := f.acquireWithin(f.open(&distant{Store: f.store, delay: time.Millisecond}), 2*time.Second)
 			f.want(err, locker.ErrHeld)
-			time.Sleep(6 * time.Second)
-			paused := slow.Swap(0)
-			time.Sleep(6 * time.Second)
-			stop()
-			if paused == 0 || slow.Load() > 0 {
-				f.Errorf("%+v: %d slow calls after the waiter left, and %d later", r, paused, slow.Load())
-			}
+			time.Sleep(12 * time.Second)
 		})
 	}
 }

@@ -1,0 +1,40 @@
+package casbackend
+
+import (
+	"context"
+	"time"
+
+	"github.com/locker/locker/internal/pace"
+)
+
+// pauseStep is how soon a pause takes account of a call that has joined the Client's queue.
+const pauseStep = 5 * time.Millisecond
+
+// pauseWhile sleeps for up to limit, as long as timeLeft returns a positive duration.
+func pauseWhile(ctx context.Context, limit time.Duration, timeLeft func() time.Duration) {
+	end := time.Now().Add(limit)
+	for {
+		step := min(pauseStep, time.Until(end), timeLeft())
+		if step <= 0 || !pace.Sleep(ctx, step) {
+			return
+		}
+	}
+}
+
+// harmlessPause returns how much longer a pause can last without failing one of the queued calls with
+// these deadlines. Without the pause, they would have held the key one after another since began.
+//
+// A deadline can limit the work as well as the wait. So every hold that would have ended before it
+// must still do so, up to the call's own.
+func harmlessPause(deadlines []time.Time, began time.Time, hold time.Duration) time.Duration {
+	slack := forever
+	for ahead, deadline := range deadlines {
+		if deadline.IsZero() {
+			continue
+		}
+		left := deadline.Sub(began)
+		holds := min(ahead+1, int(left/hold))
+		slack = min(slack, left-time.Duration(holds)*hold)
+	}
+	return slack/3 - time.Since(began) // only a part, because the next holds may be longer
+}

@@ -13,9 +13,8 @@ import (
 
 // A store is where both versions keep their locks and guard values.
 type store struct {
-	url, guardURL    string
-	noList           bool // the released backend is not a locker.Lister
-	unnoticedWaiters bool // the released backend's waiters leave no trace on the server
+	url, guardURL string
+	noList        bool // the released backend is not a locker.Lister
 }
 
 var backends = []struct {
@@ -51,11 +50,11 @@ var backends = []struct {
 	{"postgres-table", 2, func(t *testing.T) store {
 		s := servertest.Postgres(t, servertest.PostgresOptions{Private: true})
 		url := strings.Replace(s.URL, "://", "+table://", 1)
-		return store{url: url + "&poll=10ms", guardURL: url, unnoticedWaiters: true}
+		return store{url: url + "&poll=10ms", guardURL: url}
 	}},
 	{"mysql", 2, func(t *testing.T) store {
 		s := servertest.MariaDB(t, servertest.MariaDBOptions{})
-		return store{url: s.URL + "&poll=10ms", guardURL: "mysql://root@tcp(" + s.Addr + ")/test", unnoticedWaiters: true}
+		return store{url: s.URL + "&poll=10ms", guardURL: "mysql://root@tcp(" + s.Addr + ")/test"}
 	}},
 	{"file", 1, func(t *testing.T) store {
 		if runtime.GOOS != "linux" {

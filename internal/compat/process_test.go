@@ -51,16 +51,21 @@ func currentPeer(t *testing.T) version {
 // buildPeer compiles today's package peer against the release.
 func (r *release) buildPeer(t *testing.T) version {
 	t.Helper()
+	return version{r.String(), r.buildWith(t, "peer"), r.format}
+}
+
+// buildWith compiles the command of one of today's subpackages against the release.
+func (r *release) buildWith(t *testing.T, pkg string) string {
+	t.Helper()
 	dir := r.source(t)
 	replace := make(map[string]string)
-	must(t, filepath.WalkDir("peer", func(path string, entry os.DirEntry, err error) error {
+	must(t, filepath.WalkDir(pkg, func(path string, entry os.DirEntry, err error) error {
 		if err == nil && !entry.IsDir() {
 			replace[filepath.Join(dir, "internal/compat", path)], err = filepath.Abs(path)
 		}
 		return err
 	}))
-	program := build(t, dir, "./internal/compat/peer/cmd", "-tags", r.tags, "-overlay", writeOverlay(t, replace))
-	return version{r.String(), program, r.format}
+	return build(t, dir, "./internal/compat/"+pkg+"/cmd", "-tags", r.tags, "-overlay", writeOverlay(t, replace))
 }
 
 // A process is a running peer. Only call may be used outside the test's goroutine.

@@ -28,7 +28,8 @@ var (
 	release1 = &release{commit: "2eec176188aaae0409340ab54ec6054b3d5d7eb7", format: 1, tags: "etcd,format1,noshared"}
 	release2 = &release{commit: "ccbf24b84ae84ecae7135206dc63c6c8edb16780", format: 2, tags: "noshared"}
 	release3 = &release{commit: "6cd1220f0a28308bdf2562c610075c8566159ee6", format: 3}
-	releases = []*release{release1, release2, release3}
+	release4 = &release{commit: "aa30b7e540092d7d8afc8d558b750a5524aaa62f", format: 4}
+	releases = []*release{release1, release2, release3, release4}
 )
 
 func (r *release) String() string { return r.commit[:7] }
@@ -57,7 +58,7 @@ func (r *release) source(t *testing.T) string {
 	temp := dir + "-" + rand.Text()
 	defer os.RemoveAll(temp)
 	must(t, os.CopyFS(temp, archive))
-	must(t, os.RemoveAll(filepath.Join(temp, "internal/compat"))) // buildPeer supplies today's
+	must(t, os.RemoveAll(filepath.Join(temp, "internal/compat"))) // buildWith supplies today's
 	if err := os.Rename(temp, dir); !errors.Is(err, fs.ErrExist) {
 		must(t, err)
 	}

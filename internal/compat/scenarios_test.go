@@ -183,8 +183,7 @@ func testGuard(t *testing.T, writer, other *process) {
 }
 
 // Under contention, holds never overlap, tokens increase and no goroutine starves. All goroutines
-// keep contending until the slowest has had its turns, except against a release whose waiters cannot be
-// noticed: docs/sql.md says that they can starve.
+// keep contending until the slowest has had its turns.
 func testContention(t *testing.T, a, b *process) {
 	const turns = 20
 	var (
@@ -202,9 +201,6 @@ func testContention(t *testing.T, a, b *process) {
 					t.Error(err)
 				case n == turns:
 					satisfied.Add(1)
-					if p.store.unnoticedWaiters && p.name == currentName {
-						return
-					}
 				case n < turns && time.Now().After(deadline):
 					t.Errorf("%s version starved: %d of %d turns", p.name, n, turns)
 				}

@@ -1,0 +1,47 @@
+package compat
+
+import (
+	"regexp"
+	"slices"
+)
+
+// A tradeoff is a measure in which the working tree may be worse than a release.
+type tradeoff struct {
+	release   *release
+	workloads string // a regular expression
+	measure   measure
+	reason    string
+}
+
+var tradeoffs = []tradeoff{
+	{
+		release3, `^permits/wrapped/free=0/`, requests,
+		"a wrapper may change keys, so every slot is tried before a refusal; 6cd1220 refused free permits",
+	},
+	{
+		release3, `^permits/.*/free=0/.*wait=`, requests,
+		"a wait looks once more before it ends; 6cd1220 refused a key that had been free since its last poll",
+	},
+	{
+		release3, `^alone/(polling|wrapped)/.*no-heartbeat`, requests,
+		"only the server knows whether a lock without renewals is still held; 6cd1220 waited for a broken one",
+	},
+	{
+		release3, `^job/polling/daily/`, requests,
+		"a job's record includes its history, and takes more chunks",
+	},
+	{
+		release3, `^rival/polling/2x1s,try/.*wait=11s`, requests,
+		"the rival polls until its notice is read; 6cd1220 yielded sooner by refusing its own tries of a free key",
+	},
+	{
+		release4, `^alone/(polling|wrapped)/.*(try,permits|3x50ms)`, throughput,
+		"goroutines that cut each other's pauses short make several; aa30b7e made none, and shut other processes out",
+	},
+}
+
+func isTradeoff(r *release, name string, m measure) bool {
+	return slices.ContainsFunc(tradeoffs, func(t tradeoff) bool {
+		return t.release == r && t.measure == m && regexp.MustCompile(t.workloads).MatchString(name)
+	})
+}

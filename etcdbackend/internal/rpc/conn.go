@@ -46,6 +46,7 @@ type Conn struct {
 	gate      *backend.Gate // for requests, which can outlive their calls
 	clusterID atomic.Uint64
 	mixed     atomic.Bool // a member of another cluster is among the endpoints
+	probing   atomic.Bool // a probe is running
 	dialer    atomic.Pointer[Dialer]
 }
 

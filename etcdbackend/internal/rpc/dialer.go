@@ -41,8 +41,9 @@ func (d *Dialer) DialContext(ctx context.Context, network, addr string) (net.Con
 func (c *Conn) Supervise(d *Dialer) { c.dialer.Store(d) }
 
 // overdue puts a time limit on each connection that may carry a request sent at the given time.
-// Traffic alone would not do, because some frames get no reply. A nil Dialer does nothing.
-func (d *Dialer) overdue(sent time.Time) {
+// Traffic alone would not do, because some frames get no reply. It calls probe for a connection that
+// is still silent after probeAfter. A nil Dialer does nothing.
+func (d *Dialer) overdue(sent time.Time, probe func()) {
 	if d == nil {
 		return
 	}
@@ -52,8 +53,28 @@ func (d *Dialer) overdue(sent time.Time) {
 		mayCarry := !c.written.Before(sent)
 		if mayCarry && c.limit == nil {
 			c.limit = time.AfterFunc(redialAfter-time.Since(sent), func() { _ = c.Close() })
+			c.probe = time.AfterFunc(probeAfter-time.Since(sent), probe)
 		}
 		c.mu.Unlock()
+	}
+}
+
+// markSilent returns a function that closes the connections which have a time limit now, unless they
+// have received something by then.
+func (d *Dialer) markSilent() (closeSilent func()) {
+	limits := make(map[*watchedConn]*time.Timer)
+	for key := range d.open.Range {
+		c := key.(*watchedConn)
+		if limit := c.currentLimit(); limit != nil {
+			limits[c] = limit
+		}
+	}
+	return func() {
+		for c, limit := range limits {
+			if c.currentLimit() == limit {
+				_ = c.Close()
+			}
+		}
 	}
 }
 
@@ -64,6 +85,14 @@ type watchedConn struct {
 	mu      sync.Mutex
 	written time.Time   // the time of the latest write, or zero if a read has followed it
 	limit   *time.Timer // closes the connection unless a read stops it
+	probe   *time.Timer // set and stopped with limit
+}
+
+// currentLimit returns the timer of the connection's present silence, or nil.
+func (c *watchedConn) currentLimit() *time.Timer {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return c.limit
 }
 
 func (c *watchedConn) Write(p []byte) (int, error) {
@@ -79,6 +108,7 @@ func (c *watchedConn) Read(p []byte) (int, error) {
 	defer c.mu.Unlock()
 	if c.limit != nil {
 		c.limit.Stop()
+		c.probe.Stop()
 	}
 	c.limit = nil
 	c.written = time.Time{}

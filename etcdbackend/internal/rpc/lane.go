@@ -182,7 +182,7 @@ func (f *flight) start(hedge bool, run func(context.Context) error) {
 	go func() {
 		defer f.release()
 		c := &Copy{Hedge: hedge, flight: f, sent: time.Now()}
-		overdue := time.AfterFunc(overdueAfter, func() { f.lane.conn.dialer.Load().overdue(c.sent) })
+		overdue := time.AfterFunc(overdueAfter, func() { f.lane.conn.dialer.Load().overdue(c.sent, f.lane.conn.probe) })
 		err := run(context.WithValue(f.ctx, copyKey{}, c))
 		overdue.Stop()
 		if answered(err) {

@@ -55,6 +55,8 @@ type Backend struct {
 	released  backend.Finished     // leases that this Backend has released, or may have
 	releases  recent[*lastRelease] // by key; see turn.go
 	demands   recent[*demand]      // by key; see notice.go
+	senders   recent[string]       // by the ID of a Transfer's request, the ID whose record it replaces
+	received  backend.Received
 	waiters   waiters
 	followers followers
 	repeats   repeater // of writes
@@ -76,6 +78,7 @@ func New(ctx context.Context, store Store, opts Options) (*Backend, error) {
 		return nil, backend.Wrap(opts.Name, "open", "", errors.New("the poll interval must be at least 1ms"))
 	}
 	b := &Backend{store: store, opts: opts, gate: backend.NewGate(), wrote: make(chan struct{}, 1)}
+	b.senders.lifetime = senderLifetime
 	b.followers.byKey = make(map[string]*follower)
 	b.releases.lifetime = max(b.turnLength(), pace.Silence)
 	b.demands.lifetime = b.turnLength()

@@ -57,6 +57,10 @@ func (b *Backend) withdraw(ctx context.Context, key, id string) error {
 	if !valid {
 		return nil // Acquire sent nothing
 	}
+	sender, isTransfer := b.senders.get(id)
+	if isTransfer {
+		b.senders.put(id, sender) // this call may have to be repeated
+	}
 	var first *Entry
 	return b.update(ctx, key, func(ctx context.Context, e Entry) error {
 		if first == nil {
@@ -65,13 +69,26 @@ func (b *Backend) withdraw(ctx context.Context, key, id string) error {
 		if e.Version == "" && b.prunes {
 			return nil // a create grants nothing
 		}
+		unchanged := e.Version == first.Version
 		granted := e.heldBy(id)
-		mayStillBeGranted := !e.held() && e.Version == first.Version
-		if !granted && !mayStillBeGranted {
-			return nil
+		mayStillBeGranted := unchanged && !e.held()
+		mayStillBeTransferred := unchanged && isTransfer && e.heldBy(sender)
+		switch {
+		case granted, mayStillBeGranted:
+			return b.free(ctx, key, e.Version, Record{Token: e.nextToken()})
+		case mayStillBeTransferred:
+			return b.rewrite(ctx, key, e)
 		}
-		return b.free(ctx, key, e.Version, Record{Token: e.nextToken()})
+		return nil
 	})
+}
+
+// rewrite gives a held key another version. Its lease keeps the time that it has left.
+func (b *Backend) rewrite(ctx context.Context, key string, e Entry) error {
+	rec := e.Record
+	rec.TTL = e.remaining()
+	_, err := b.put(ctx, key, e.Version, rec)
+	return err
 }
 
 // free writes a record that has no TTL, and wakes this Backend's waiters.

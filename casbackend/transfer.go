@@ -2,10 +2,15 @@ package casbackend
 
 import (
 	"context"
+	"time"
 
 	"github.com/locker/locker"
 	"github.com/locker/locker/internal/backend"
 )
+
+// senderLifetime is how long after a Transfer, or after the last attempt to withdraw it, a withdrawal
+// still stops its write.
+const senderLifetime = time.Minute
 
 // TransfersFor implements [locker.Transferer].
 func (b *Backend) TransfersFor(t locker.Transferer) bool { return t == locker.Transferer(b) }
@@ -13,7 +18,7 @@ func (b *Backend) TransfersFor(t locker.Transferer) bool { return t == locker.Tr
 // Transfer implements [locker.Transferer]. It is one conditional write, so a write of the former
 // holder that is still in flight meets another version.
 func (b *Backend) Transfer(ctx context.Context, from locker.Lease, to locker.Request) (locker.Lease, error) {
-	lease := locker.Lease{Key: to.Key, ID: to.ID, Holder: to.Holder, Token: from.Token, TTL: to.TTL}
+	lease := locker.Lease{Key: to.Key, ID: to.ID, Holder: to.Holder, Token: from.Token}
 	err := b.call(ctx, "transfer", from.Key, func(ctx context.Context) error {
 		if err := backend.CheckTransfer(from, to); err != nil {
 			return err
@@ -26,16 +31,20 @@ func (b *Backend) Transfer(ctx context.Context, from locker.Lease, to locker.Req
 			return err
 		}
 		return b.update(backend.ForHolder(ctx), from.Key, func(ctx context.Context, e Entry) error {
+			b.senders.put(to.ID, from.ID)
 			heldByEither := e.heldBy(from.ID) || e.heldBy(to.ID) // a repeated call finds the new holder
 			holds := heldByEither && e.Token == from.Token
 			if !holds || b.finished.Has(to.ID) { // checked after the read: see withdraw
 				return locker.ErrLost
 			}
+			lease.TTL = b.received.TTL(to, e.remaining())
 			return b.grant(ctx, &lease, e.Version)
 		})
 	})
 	if err != nil {
 		return locker.Lease{}, err
 	}
+	b.received.Add(to.ID)
+	lease.TTL = to.TTL
 	return lease, nil
 }

@@ -173,8 +173,8 @@ func (b *Backend) watchNotices(ctx context.Context) {
 				continue
 			}
 			alreadyKnown := r.ended.Swap(true)
-			if !alreadyKnown && r.Lost != nil {
-				r.Lost(locker.ReasonTaken)
+			if !alreadyKnown {
+				r.reportTaken()
 			}
 		}
 		return err

@@ -4,6 +4,7 @@ import (
 	"context"
 
 	"github.com/locker/locker"
+	"github.com/locker/locker/etcdbackend/internal/lease"
 )
 
 // Release implements [locker.Locker].
@@ -87,7 +88,7 @@ func (b *Backend) recycle(ctx context.Context, r *request) error {
 	return nil
 }
 
-// withdraw undoes a request, however far it has come, by revoking its lease.
+// withdraw undoes a request, however far it has come, by revoking its leases.
 func (b *Backend) withdraw(ctx context.Context, id string) error {
 	b.requests.refuse(id)
 	r := b.requests.find(id)
@@ -103,11 +104,23 @@ func (b *Backend) withdraw(ctx context.Context, id string) error {
 		return nil
 	}
 	if r.lease != nil {
-		if err := b.leases.Revoke(ctx, r.lease); err != nil {
-			b.leases.Discard(r.lease)
+		if err := b.revokeAll(ctx, append(r.superseded, r.lease)); err != nil {
 			return err
 		}
 	}
 	b.requests.finish(r, stateReleased)
 	return nil
+}
+
+// revokeAll revokes leases. After an error, it leaves the rest to the background.
+func (b *Backend) revokeAll(ctx context.Context, leases []*lease.Lease) (err error) {
+	for _, l := range leases {
+		if err == nil {
+			err = b.leases.Revoke(ctx, l)
+		}
+		if err != nil {
+			b.leases.Discard(l)
+		}
+	}
+	return err
 }

@@ -44,8 +44,11 @@ type request struct {
 	givenUp atomic.Bool // set by the first Release, whatever its outcome
 	ended   atomic.Bool // the entry is known to be gone
 
+	latestLost atomic.Pointer[func(locker.Reason)] // that of the latest Transfer, which replaces Lost
+
 	// running is a mutex that Acquire and Release hold throughout. It guards the fields below.
-	// Extend reads lease and ticket without it, because they never change after the grant.
+	// Extend reads lease and ticket without it, because only a repeated Transfer changes them after
+	// the grant, and callers do not overlap the two.
 	running  atomic.Pointer[call]
 	lease    *lease.Lease
 	ticket   *queue.Ticket
@@ -55,6 +58,8 @@ type request struct {
 	revoking bool // a Release has failed, and left it to a revocation to remove the entry
 
 	lostBeforeRelease bool // ended was set before the first Release sent its delete
+
+	superseded []*lease.Lease // of earlier Transfer calls, whose moves may have arrived or still may
 }
 
 // call is the Acquire or Release that has locked a request. A held lock has none, which saves memory.
@@ -106,6 +111,17 @@ func (r *request) granted() locker.Lease {
 	return locker.Lease{
 		Key: r.Key, ID: r.ID, Holder: r.Holder, State: r,
 		Token: uint64(r.ticket.Revision), TTL: r.lease.TTL, Start: r.lease.Start(),
+	}
+}
+
+// reportTaken tells the caller that its lock was revoked, if it has asked for that.
+func (r *request) reportTaken() {
+	lost := r.Lost
+	if latest := r.latestLost.Load(); latest != nil {
+		lost = *latest
+	}
+	if lost != nil {
+		lost(locker.ReasonTaken)
 	}
 }
 

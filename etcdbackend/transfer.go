@@ -35,7 +35,8 @@ func (b *Backend) Transfer(ctx context.Context, from locker.Lease, to locker.Req
 		if r.withdrawn() {
 			return locker.ErrLost
 		}
-		if r.Lost != nil {
+		r.adopt(to)
+		if to.Lost != nil {
 			b.startNotices()
 		}
 		switch err := b.transfer(ctx, from, r); {
@@ -52,28 +53,23 @@ func (b *Backend) Transfer(ctx context.Context, from locker.Lease, to locker.Req
 	return held, err
 }
 
+// adopt gives r the settings of the latest Transfer. The caller has locked r.
+func (r *request) adopt(to locker.Request) {
+	r.Holder = to.Holder
+	r.latestLost.Store(&to.Lost)
+	reliedOn := r.state == stateHeld // an earlier call has returned the lease
+	if !reliedOn || to.TTL > r.TTL {
+		r.TTL = to.TTL
+	}
+}
+
 // transfer makes the entry of from that of r. It resumes where an earlier call has stopped, and returns
 // queue.ErrGone if neither holds the lock.
 func (b *Backend) transfer(ctx context.Context, from locker.Lease, r *request) error {
-	holders, _, err := b.queues.Holders(ctx, from.Key)
-	if err != nil {
+	if err := b.takeEntry(ctx, from, r); err != nil {
 		return err
 	}
-	if len(holders) != 1 {
-		return queue.ErrGone
-	}
-	e := holders[0]
-	sameGrant := !e.Shared && uint64(e.Revision) == from.Token
-	heldByEither := e.ID == from.ID || e.ID == r.ID
-	if !sameGrant || !heldByEither {
-		return queue.ErrGone
-	}
-	moved := r.lease != nil && e.Lease == r.lease.ID // by an earlier call
-	if !moved {
-		if err := b.move(ctx, e, r); err != nil {
-			return err
-		}
-	}
+	b.discardSuperseded(r)
 	if sender := b.requests.find(from.ID); sender != nil {
 		b.requests.refuse(sender.ID)
 		b.requests.drop(sender)
@@ -84,17 +80,70 @@ func (b *Backend) transfer(ctx context.Context, from locker.Lease, r *request) e
 	return b.renewWithRetry(ctx, r)
 }
 
-// move attaches e to a new lease of r, and revokes its former one. The entry is still named after a
-// former lease, so that must never serve another request.
-func (b *Backend) move(ctx context.Context, e queue.Entry, r *request) error {
-	reusable := r.lease != nil && r.lease.Age() <= r.lease.TTL/2 // from an earlier call
-	if !reusable {
-		l, err := b.leases.Grant(ctx, b.leaseTTL(r.TTL))
+// maxMoves limits the moves that one Transfer tries.
+const maxMoves = 3
+
+var errNotMoved = backend.Unavailable(errors.New("the new lease keeps ending before the lock is moved to it"))
+
+// takeEntry moves the entry to a lease with the settings of r. Only a read shows that the entry is gone:
+// a move also fails if that of an earlier call arrives first, or if the new lease has expired.
+func (b *Backend) takeEntry(ctx context.Context, from locker.Lease, r *request) error {
+	usable := r.lease != nil && r.lease.TTL == b.leaseTTL(r.TTL) && r.ticket.Holder == r.Holder
+	for range maxMoves {
+		e, err := b.transferable(ctx, from, r.ID)
 		if err != nil {
 			return err
 		}
-		r.lease = l
+		if usable && e.Lease == r.lease.ID { // an earlier call has moved it
+			return nil
+		}
+		if !usable || r.lease.Age() > r.lease.TTL/2 {
+			if err := b.replaceLease(ctx, r); err != nil {
+				return err
+			}
+		}
+		if err := b.move(ctx, e, r); !errors.Is(err, queue.ErrGone) {
+			return err
+		}
+		usable = false
 	}
+	return errNotMoved
+}
+
+// transferable returns the entry of from, which may already have the ID to, or queue.ErrGone.
+func (b *Backend) transferable(ctx context.Context, from locker.Lease, to string) (queue.Entry, error) {
+	holders, _, err := b.queues.Holders(ctx, from.Key)
+	if err != nil {
+		return queue.Entry{}, err
+	}
+	if len(holders) != 1 {
+		return queue.Entry{}, queue.ErrGone
+	}
+	e := holders[0]
+	sameGrant := !e.Shared && uint64(e.Revision) == from.Token
+	heldByEither := e.ID == from.ID || e.ID == to
+	if !sameGrant || !heldByEither {
+		return queue.Entry{}, queue.ErrGone
+	}
+	return e, nil
+}
+
+// replaceLease gives r a new lease. Its former one cannot be revoked yet, because it may have the entry.
+func (b *Backend) replaceLease(ctx context.Context, r *request) error {
+	l, err := b.leases.Grant(ctx, b.leaseTTL(r.TTL))
+	if err != nil {
+		return err
+	}
+	if r.lease != nil {
+		r.superseded = append(r.superseded, r.lease)
+	}
+	r.lease = l
+	return nil
+}
+
+// move attaches e to the lease of r, and revokes its former one. The entry is still named after a
+// former lease, so that must never serve another request.
+func (b *Backend) move(ctx context.Context, e queue.Entry, r *request) error {
 	r.ticket = b.queues.Successor(e, r.lease.ID, queue.Value{ID: r.ID, Holder: r.Holder, Owner: b.id})
 	if err := b.queues.Move(ctx, e, r.ticket); err != nil {
 		return err
@@ -103,10 +152,19 @@ func (b *Backend) move(ctx context.Context, e queue.Entry, r *request) error {
 	return nil
 }
 
+// discardSuperseded revokes the former leases of r in the background. The caller has locked r.
+func (b *Backend) discardSuperseded(r *request) {
+	for _, l := range r.superseded {
+		b.leases.Discard(l)
+	}
+	r.superseded = nil
+}
+
 // abandon ends a request whose transfer has been refused. The caller has locked r.
 func (b *Backend) abandon(r *request) {
 	if r.lease != nil {
 		b.leases.Discard(r.lease)
 	}
+	b.discardSuperseded(r)
 	b.requests.finish(r, stateLost)
 }

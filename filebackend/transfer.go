@@ -48,8 +48,12 @@ func (b *Backend) transfer(ctx context.Context, from locker.Lease, to locker.Req
 			return locker.ErrLost
 		}
 		b.subs.remove(from.ID) // so that the transfer is not reported as a loss
+		keep := to.TTL
+		if g.ID == to.ID { // an earlier call has returned the lease, and its caller relies on it
+			keep = max(keep, g.Until-t.now)
+		}
 		g.entry = e
-		lease.Start = t.renew(to.ID, to.TTL)
+		lease.Start = t.renew(to.ID, keep)
 		if len(t.Queue) > 0 {
 			t.notify = append(t.notify, t.Queue[0]) // the lock may expire sooner than this waiter expects
 		}

@@ -30,8 +30,14 @@ func (s *Store) transfer(from locker.Lease, to locker.Request) (locker.Lease, er
 		return locker.Lease{}, locker.ErrLost
 	}
 	s.transferred.Add(from.ID)
+	keep := to.TTL
+	if g.lease.ID == to.ID { // an earlier call has returned the lease, and its caller relies on it
+		keep = max(keep, time.Until(g.until))
+	}
 	g.lease.ID, g.lease.Holder, g.lost = to.ID, to.Holder, to.Lost
-	return g.renew(to.TTL), nil
+	g.renew(keep)
+	g.lease.TTL = to.TTL
+	return g.lease, nil
 }
 
 // renew starts the grant's TTL again. The caller holds Store.mu.

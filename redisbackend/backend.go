@@ -58,6 +58,8 @@ type Backend struct {
 	router topology.Router
 	hub    *notify.Hub
 	strays *backend.Finished // failed requests of which a copy may still be in flight
+
+	received backend.Received
 }
 
 // New returns a Backend on a client from redis.NewClient, redis.NewFailoverClient or

@@ -7,6 +7,7 @@ import (
 	"github.com/locker/locker/internal/backend"
 	"github.com/locker/locker/redisbackend/internal/notify"
 	"github.com/locker/locker/redisbackend/internal/script"
+	"github.com/locker/locker/redisbackend/internal/transport"
 )
 
 // TransfersFor implements [locker.Transferer].
@@ -21,7 +22,7 @@ func (b *Backend) Transfer(ctx context.Context, from locker.Lease, to locker.Req
 		}
 		b.hub.Remove(from.ID)
 		b.hub.Add(to.ID, notify.Watcher{Key: to.Key, Lost: to.Lost})
-		res, err := b.do(ctx, b.core.store.Transfer(from, to))
+		res, err := b.transfer(ctx, from, to)
 		if err == nil && res.Status != script.OK {
 			err = locker.ErrLost
 		}
@@ -29,10 +30,25 @@ func (b *Backend) Transfer(ctx context.Context, from locker.Lease, to locker.Req
 			b.hub.Remove(to.ID)
 			return err
 		}
+		b.received.Add(to.ID)
 		b.hub.Granted(to.ID)
 		lease = script.Lease(to, from.Token, res.Sent)
 		lease.State = &grant{owner: b.core}
 		return nil
 	})
 	return lease, err
+}
+
+// transfer runs the script until it replies OK or Lost. If an earlier copy has taken effect, it takes
+// a second request to replace that copy's TTL and label.
+func (b *Backend) transfer(ctx context.Context, from locker.Lease, to locker.Request) (transport.Result, error) {
+	var knownEnd script.Time
+	for {
+		res, err := b.do(ctx, b.core.store.Transfer(from, to, knownEnd))
+		if err != nil || res.Status != script.Held {
+			return res, err
+		}
+		knownEnd = res.Now.Add(res.Remaining)
+		to.TTL = b.received.TTL(to, res.Remaining)
+	}
 }

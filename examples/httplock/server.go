@@ -149,10 +149,13 @@ func (s *Server) wait(w http.ResponseWriter, r *http.Request) {
 	write(w, answer{Outcome: done})
 }
 
-// keep lets the lock live for ttl from now.
+// keep lets the lock live for at least ttl from now. A delayed request must not shorten the lease.
+// A ttl of zero, which no lease has, revokes the lock.
 func (l *lock) keep(ttl time.Duration) {
-	l.until = time.Now().Add(ttl)
-	l.timer.Reset(ttl)
+	if until := time.Now().Add(ttl); until.After(l.until) || ttl == 0 {
+		l.until = until
+		l.timer.Reset(ttl)
+	}
 }
 
 // live returns the held lock, or nil. It frees a lock that has expired.

@@ -2,6 +2,7 @@ package backend
 
 import (
 	"errors"
+	"time"
 
 	"github.com/locker/locker"
 )
@@ -20,4 +21,20 @@ func CheckTransfer(from locker.Lease, to locker.Request) error {
 		return err
 	}
 	return to.Validate()
+}
+
+// Received remembers for [FinishedFor] the requests to which Transfer has returned a lease. Their
+// callers rely on it, so a call that was delayed on its way to the backend must not shorten it. The
+// zero value is ready, and is safe for concurrent use.
+type Received struct{ ids Finished }
+
+// Add records that the request has received its lease.
+func (r *Received) Add(id string) { r.ids.Add(id) }
+
+// TTL returns how long the server must keep the key after a Transfer, given the time that is left now.
+func (r *Received) TTL(to locker.Request, remaining time.Duration) time.Duration {
+	if r.ids.Has(to.ID) {
+		return max(to.TTL, remaining)
+	}
+	return to.TTL
 }

@@ -67,11 +67,14 @@ func (s *Store) ExtendShared(lease locker.Lease) Call {
 	return c
 }
 
-// Transfer gives a lease to another request, or renews it if that holds it already. It replies OK or
-// Lost.
-func (s *Store) Transfer(from locker.Lease, to locker.Request) Call {
+// Transfer gives a lease to another request. It replies OK or Lost.
+//
+// If that request holds the lock already, the call applies only if the lease ends at knownEnd, which
+// a late copy cannot know. Otherwise it changes nothing, and replies Held with the remaining time.
+func (s *Store) Transfer(from locker.Lease, to locker.Request, knownEnd Time) Call {
 	token := strconv.FormatUint(from.Token, 10)
-	c := s.call(transferScript, to.Key, to.ID, from.ID, token, micros(to.TTL), to.Holder).Declare(from.ID)
+	c := s.call(transferScript, to.Key, to.ID, from.ID, token, micros(to.TTL), to.Holder, knownEnd.String())
+	c = c.Declare(from.ID)
 	c.NeedsReplicas = true
 	c.Priority = Release
 	return c

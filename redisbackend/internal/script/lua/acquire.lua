@@ -6,7 +6,7 @@ return serve_unless_full(function(ttl, label, mode)
   if redis.call('GET', tombstone(me)) or lease_ended then
     return reply('finished')
   elseif lock.id == me then -- a retry
-    lock.ends = now + ttl
+    lock.ends = renewed(lock.ends, ttl)
     save(lock)
     return reply('ok', lock.token)
   elseif not is_my_turn(lock, mode) then

@@ -31,7 +31,7 @@ return serve_unless_full(function(ttl, label, mode)
   if redis.call('GET', tombstone(me)) or lease_ended then
     return reply('finished')
   elseif was_granted then -- a retry
-    readers.renew(lock, now + ttl)
+    readers.renew(lock, renewed(ends, ttl))
     return reply('ok', readers.by_id(me).token)
   elseif writer_holds or not may_pass_queue(lock, mode) then
     return refuse(lock, mode)

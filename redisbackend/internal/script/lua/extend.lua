@@ -5,7 +5,7 @@ return serve(function(ttl)
   if not lock.held or lock.id ~= me then
     return reply('lost')
   end
-  lock.ends = now + ttl
+  lock.ends = renewed(lock.ends, ttl)
   overwrite(lock)
   return reply('ok')
 end)

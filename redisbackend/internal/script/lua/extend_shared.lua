@@ -1,11 +1,12 @@
 -- See Store.ExtendShared.
 return serve(function(ttl)
   local lock = load()
+  local ends = readers.hold(lock) and readers.ends(me) or 0
 
-  if not readers.hold(lock) or readers.ends(me) <= now then
+  if ends <= now then
     return reply('lost')
   end
   ignore_maxmemory()
-  readers.renew(lock, now + ttl)
+  readers.renew(lock, renewed(ends, ttl))
   return reply('ok')
 end)

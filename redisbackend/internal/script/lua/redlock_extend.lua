@@ -7,7 +7,7 @@ return serve(function(ttl, label, attempt)
   elseif attempt_of(lock) < tonumber(attempt) then
     lock.label = label -- the earlier attempt's yield may still be in flight
   end
-  lock.ends = now + ttl
+  lock.ends = renewed(lock.ends, ttl)
   overwrite(lock)
   return reply('ok')
 end)

@@ -22,7 +22,7 @@ return serve_unless_full(function(ttl, label, mode, attempt, arrival, quarantine
     if released or superseded or expired then -- this is a late copy
       return reply('finished')
     elseif lock.held then
-      lock.ends = now + ttl
+      lock.ends = renewed(lock.ends, ttl)
       lock.channel = channel
       lock.label = label
       save(lock)

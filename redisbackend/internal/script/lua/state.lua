@@ -78,6 +78,12 @@ local function overwrite(lock)
   save(lock)
 end
 
+-- Returns the end of a lease after a renewal. It never moves back, because the request may be a late
+-- copy, and the holder may have been granted a longer TTL since.
+local function renewed(ends, ttl)
+  return math.max(ends, now + ttl)
+end
+
 local function tombstone(id)
   return key .. ':gone:' .. id
 end

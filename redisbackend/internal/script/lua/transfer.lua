@@ -1,11 +1,13 @@
 -- See Store.Transfer.
-return serve(function(from, token, ttl, label)
+return serve(function(from, token, ttl, label, known_end)
   local lock = load()
 
   local same_grant = lock.held and lock.token == tonumber(token)
   local held_by_either = lock.id == from or lock.id == me
   if not same_grant or not held_by_either or redis.call('GET', tombstone(me)) then
     return reply('lost')
+  elseif lock.id == me and lock.ends ~= tonumber(known_end) then -- a repeat, or a late copy
+    return reply('held', 0, {remaining = lock.ends - now})
   end
   ignore_maxmemory()
   -- This write comes first because it fails during a migration, and scripts do not roll back.

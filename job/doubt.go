@@ -2,6 +2,13 @@ package job
 
 import "time"
 
+// A wrong zone or offset can put two turns of a schedule into one period, so that the second is
+// skipped. That call cannot tell whether it is a turn or a retry. It only notes its time in the
+// record, and the next run warns if nothing has run in its place.
+
+// hostZone is the zone in which a scheduler on this host counts days.
+var hostZone = time.Local
+
 // nearBoundary is how close to a boundary a call must be to count as scheduled at it. It is less than
 // a minute, so that a job that is retried every minute does not count.
 const nearBoundary = 45 * time.Second
@@ -9,42 +16,70 @@ const nearBoundary = 45 * time.Second
 // minDoubtfulPeriod is the shortest period in which a call near a boundary is unlikely to be chance.
 const minDoubtfulPeriod = 10 * nearBoundary
 
-// doubt returns a warning if a call whose period has succeeded was probably meant for another period.
-// Otherwise it returns "".
-func (s *state) doubt(j Job, hostZone *time.Location) string {
+// retryWindow is the end of a period, in which the first skip is noted. A job that is retried often
+// is skipped early in it, which tells it from one that is scheduled at the boundary.
+const retryWindow = 4 * nearBoundary
+
+// doubtful reports whether a call whose period has succeeded may have been meant for another period.
+func (s *state) doubtful(j Job) bool {
 	if j.shortest() < minDoubtfulPeriod {
-		return ""
+		return false
 	}
 	period, last := j.periodName(j.At), s.LastSuccess
 	ranInItsPeriod := last.Period == period && j.periodName(last.Started) == period
-	switch {
-	case !ranInItsPeriod: // the time of a backfill says nothing about the schedule
+	if !ranInItsPeriod { // the time of a backfill says nothing about the schedule
+		return false
+	}
+	return s.missesLocalPeriod(j) || j.spansPeriod(last.Started, j.At, retryWindow)
+}
+
+// lostTurn returns a warning for a call that is about to run, if the doubtful skip before it has cost
+// the schedule a turn. Otherwise it returns "".
+func (s *state) lostTurn(j Job) string {
+	skipped := j
+	skipped.At = s.DoubtfulSkip
+	if j.Force || skipped.At.IsZero() || !s.doubtful(skipped) { // the settings may have been corrected
 		return ""
-	case j.Location == nil && s.missesLocalPeriod(j, hostZone):
-		return "the job was skipped, although a new period has begun in this host's time zone; " +
+	}
+	succeeded := s.LastSuccess.Started
+	localPeriodEnded := j.inLaterLocalPeriod(j.At, skipped.At)
+	// When the clocks change, the run of a job with several starts a period can move past midnight.
+	onlyMoved := clocksChanged(succeeded, j.At) && j.At.Sub(succeeded) <= j.shortest()*3/2
+	retried := j.At.Sub(skipped.At) < j.shortest()*3/4
+	switch {
+	case s.missesLocalPeriod(skipped) && localPeriodEnded && !onlyMoved:
+		return "an earlier start was skipped, which left a period of this host's time zone without a run; " +
 			"periods are in UTC unless you set the zone (Job.Location, or --time-zone)"
-	case j.spansPeriod(last.Started, j.At):
-		return "the job was skipped, although its last run was almost a whole period ago; " +
-			"if it is scheduled at the boundary of two periods, move that (Job.Offset, or --period-offset)"
+	case j.spansPeriod(succeeded, skipped.At, nearBoundary) && !retried:
+		return "an earlier start was skipped just before a new period, and nothing ran in its place; " +
+			"move the boundary between periods away from the scheduled time (Job.Offset, or --period-offset)"
 	}
 	return ""
 }
 
 // missesLocalPeriod reports whether skipping a job whose periods are in UTC may leave a period of the
 // host's zone without a run.
-func (s *state) missesLocalPeriod(j Job, hostZone *time.Location) bool {
+func (s *state) missesLocalPeriod(j Job) bool {
 	succeeded := s.LastSuccess.Started
-	local := j
-	local.Location = hostZone
-	if !local.start(succeeded).Before(local.start(j.At)) {
+	if j.Location != nil || !j.inLaterLocalPeriod(j.At, succeeded) {
 		return false
 	}
-	_, offsetThen := succeeded.In(hostZone).Zone()
-	_, offsetNow := j.At.In(hostZone).Zone()
-	if offsetThen != offsetNow { // the clocks have changed
+	if clocksChanged(succeeded, j.At) {
 		return true
 	}
 	return j.shortest() >= 24*time.Hour && !s.keepsPace(j)
+}
+
+// inLaterLocalPeriod reports whether t would be in a later period than u, were they in the host's zone.
+func (j Job) inLaterLocalPeriod(t, u time.Time) bool {
+	j.Location = hostZone
+	return j.start(t).After(j.start(u))
+}
+
+func clocksChanged(from, to time.Time) bool {
+	_, before := from.In(hostZone).Zone()
+	_, after := to.In(hostZone).Zone()
+	return before != after
 }
 
 // keepsPace reports whether the job looks like one that is started several times a period: it has
@@ -57,9 +92,23 @@ func (s *state) keepsPace(j Job) bool {
 	return early && s.hasSucceeded(previous)
 }
 
-// spansPeriod reports whether from is at the start of its period, and to at the end of its own.
-func (j Job) spansPeriod(from, to time.Time) bool {
+// spansPeriod reports whether from is at the start of its period, and to within margin of its end.
+func (j Job) spansPeriod(from, to time.Time, margin time.Duration) bool {
 	atStart := j.start(from.Add(-nearBoundary)).Before(j.start(from))
-	atEnd := j.start(to.Add(nearBoundary)).After(j.start(to))
+	atEnd := j.start(to.Add(margin)).After(j.start(to))
 	return atStart && atEnd
+}
+
+// leftUndone reports whether the record suggests that the work of a superseded period was not done.
+func (s *state) leftUndone(j Job, period string) bool {
+	// After a change of length or zone, the period's success has another name.
+	last := s.LastSuccess
+	newestSucceeded := s.Last.Outcome == Succeeded && last.Period == s.NewestPeriod
+	if j.length() != "" && newestSucceeded && j.periodName(last.Started) == period {
+		return false
+	}
+	if s.hasOnlyLastSuccess() && comparePeriods(period, s.SucceededPeriod) < 0 {
+		return s.LastFailure.Period == period
+	}
+	return true
 }

@@ -1,57 +1,188 @@
-package job
+package job_test
 
 import (
+	"cmp"
+	"context"
+	"errors"
+	"log/slog"
+	"slices"
 	"strings"
 	"testing"
 	"time"
+
+	"github.com/locker/locker"
+	"github.com/locker/locker/internal/servertest"
+	"github.com/locker/locker/job"
 )
 
-// Each job has no zone and no offset, and is skipped on a host whose zone is not UTC.
-func TestDoubtfulSkips(t *testing.T) {
-	const day = 24 * time.Hour
+// Each job has no zone and no offset. Only the run after the lost turn warns.
+func TestRunAfterALostTurnWarns(t *testing.T) {
+	daily := job.Job{Every: day}
 	for _, tc := range []struct {
-		name, zone        string
-		every             time.Duration
-		successes         []string // on the host's clock
-		skipped, wantHint string
+		name, zone         string
+		job                job.Job
+		ran, skipped, next string // on the host's clock
+		wantHint           string
 	}{
-		{"01:30 in spring", "Europe/Berlin", day, []string{"03-28 01:30", "03-29 01:30"}, "03-30 01:30", "Job.Location"},
-		{"19:30 in spring", "America/New_York", day, []string{"03-06 19:30", "03-07 19:30"}, "03-08 19:30", "Job.Location"},
-		{"twice a day in spring", "Europe/Berlin", day / 2, []string{"03-28 13:30", "03-29 01:30"}, "03-29 13:30", "Job.Location"},
-		{"after a late retry", "America/New_York", day, []string{"07-01 19:30", "07-02 20:30"}, "07-03 19:30", "Job.Location"},
-		{"after a run by hand", "Europe/Berlin", day, []string{"07-02 00:30", "07-02 15:00"}, "07-03 00:30", "Job.Location"},
-		{"started every hour", "America/New_York", day, []string{"07-01 20:00", "07-02 20:00"}, "07-03 09:00", ""},
-		{"started every six hours", "Europe/Berlin", day, []string{"07-01 06:00", "07-02 06:00"}, "07-03 00:00", ""},
-		{"retried on the same day", "Europe/Berlin", day, []string{"07-02 12:00"}, "07-02 16:00", ""},
+		{"01:30 in spring", "Europe/Berlin", daily, "03-29 01:30:00", "03-30 01:30:00", "03-31 01:30:00", "Job.Location"},
+		{"19:30 in spring", "America/New_York", daily, "03-07 19:30:00", "03-08 19:30:00", "03-09 19:30:00", "Job.Location"},
+		{"twice a day in spring", "Europe/Berlin", job.Job{Every: day / 2}, "03-29 01:30:00", "03-29 13:30:00", "03-30 01:30:00", "Job.Location"},
+		{"monthly in spring", "Europe/Berlin", job.Job{Months: 1}, "03-01 01:30:00", "04-01 01:30:00", "05-01 01:30:00", "Job.Location"},
+		{"after a late retry", "America/New_York", daily, "07-02 20:30:00", "07-03 19:30:00", "07-04 19:30:00", "Job.Location"},
+		{"after a run by hand", "Europe/Berlin", daily, "07-02 15:00:00", "07-03 00:30:00", "07-04 00:30:00", "Job.Location"},
+		{"a second early once", "UTC", daily, "07-02 00:00:00", "07-02 23:59:59", "07-04 00:00:00", "Job.Offset"},
+		{"a second early twice", "UTC", daily, "07-02 00:00:00", "07-02 23:59:59", "07-03 23:59:59", "Job.Offset"},
+		{"hourly", "Europe/Berlin", job.Job{Every: time.Hour}, "07-02 10:00:01", "07-02 10:59:59", "07-02 12:00:01", "Job.Offset"},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
-			zone, err := time.LoadLocation(tc.zone)
-			if err != nil {
-				t.Fatal(err)
-			}
-			callAt := func(clock string) (Job, string) {
-				at, err := time.ParseInLocation("2006-01-02 15:04", "2026-"+clock, zone)
-				if err != nil {
-					t.Fatal(err)
+			local := zone(t, tc.zone)
+			job.SetHostZone(t, local)
+			onSite(t, func(t *testing.T, s *site) {
+				callAt := func(clock string, work step, want error) string {
+					due, err := time.ParseInLocation(time.DateTime, "2026-"+clock, local)
+					servertest.Must(t, err)
+					time.Sleep(time.Until(due))
+					tc.job.Work = work
+					return s.warning(tc.job, want)
 				}
-				j := Job{Every: tc.every, At: at}
-				return j, j.periodName(at)
+				equal(t, "log of the first run", callAt(tc.ran, succeed, nil), "")
+				equal(t, "log of the skip", callAt(tc.skipped, fail, job.ErrSucceeded), "")
+				equal(t, "log of a second skip", callAt(tc.skipped, fail, job.ErrSucceeded), "")
+				equal(t, "its accesses to the record", s.host.accesses.Load(), 1)
+				log := callAt(tc.next, fail, errWork)
+				contains(t, log, tc.wantHint)
+				contains(t, log, strings.Replace(tc.skipped, " ", "T", 1))
+				equal(t, "log of the retry", callAt(tc.next, succeed, nil), "")
+			})
+		})
+	}
+}
+
+func TestSkipIgnoresAFailedNote(t *testing.T) {
+	onSite(t, func(t *testing.T, s *site) {
+		daily := job.Job{Key: key, Every: day, Work: succeed}
+		s.do(daily, nil)
+		time.Sleep(day - time.Second)
+		writes := 0
+		s.host.intercept = func(func() error) error { writes++; return locker.ErrUnavailable }
+		equal(t, "skipped", errors.Is(daily.Do(t.Context(), s.host.client), job.ErrSucceeded), true)
+		equal(t, "writes", writes, 1)
+	})
+}
+
+func TestChangedPeriodWarnsOnlyWithoutASuccess(t *testing.T) {
+	for _, changed := range []job.Job{{Every: 7 * day, Work: fail}, {Every: day, Location: zone(t, "Europe/Berlin"), Work: fail}} {
+		onSite(t, func(t *testing.T, s *site) {
+			s.do(job.Job{Every: day, Work: succeed}, nil)
+			equal(t, "log after a success", s.warning(changed, job.ErrSuperseded), "")
+			s.do(job.Job{Every: day, Force: true, Work: fail}, errWork)
+			contains(t, s.warning(changed, job.ErrSuperseded), "may never have run")
+			time.Sleep(day)
+			s.do(job.Job{Every: day, Work: fail}, errWork)
+			contains(t, s.warning(changed, job.ErrSuperseded), "may never have run")
+		})
+	}
+}
+
+// A process of 6cd1220 drops the list of successes whenever it runs the job.
+func TestDroppedHistoryIsNoEvidence(t *testing.T) {
+	const value = `{"version":1,"last_failure":{"outcome":"failed","period":"1"},"newest_period":"5","succeeded_period":"3"}` + "\n"
+	onSite(t, func(t *testing.T, s *site) {
+		records := s.store.Locker()
+		_, err := records.ClaimRecord(t.Context(), key, 1)
+		servertest.Must(t, err)
+		servertest.Must(t, records.WriteRecord(t.Context(), locker.Record{Key: key, Token: 1, Value: []byte(value)}))
+		for period, want := range map[string]bool{"1": true, "2": false, "4": true} {
+			equal(t, "a warning for "+period, s.warning(job.Job{Period: period, Work: fail}, job.ErrSuperseded) != "", want)
+		}
+	})
+}
+
+// A routine is a schedule that loses no period.
+type routine struct {
+	name    string
+	job     job.Job
+	tick    time.Duration              // the time between starts
+	fires   func(clock time.Time) bool // selects among the ticks; nil selects all
+	days    int                        // how long it is played; 0 is a year
+	zoned   bool                       // the job names the host's zone
+	skews   []time.Duration            // the clock error of each further host
+	minHold time.Duration
+}
+
+func hours(list ...int) func(time.Time) bool {
+	return func(clock time.Time) bool { return slices.Contains(list, clock.Hour()) }
+}
+
+func routines() []routine {
+	hourly, daily := job.Job{Every: time.Hour}, job.Job{Every: day}
+	skews := []time.Duration{-2 * time.Second, 2 * time.Second}
+	notSunday := func(clock time.Time) bool { return clock.Weekday() != time.Sunday }
+	return []routine{
+		{name: "daily, every 10 minutes", job: daily, tick: 10 * time.Minute, days: 20},
+		{name: "daily, every hour but on Sunday", job: daily, tick: time.Hour, fires: notSunday},
+		{name: "daily, every 6 hours", job: daily, tick: time.Hour, fires: hours(0, 6, 12, 18), skews: skews},
+		{name: "daily, every 12 hours", job: daily, tick: time.Hour, fires: hours(7, 19)},
+		{name: "daily, with a minimum hold", job: daily, tick: 4 * time.Hour, skews: skews, minHold: 5 * time.Second},
+		{name: "the recipe", job: job.Job{Every: day, Offset: -time.Hour}, zoned: true, tick: time.Hour, fires: hours(0, 4, 8), skews: skews},
+		{name: "midnight, with one early host", job: daily, zoned: true, tick: time.Hour, fires: hours(0, 4), skews: skews},
+		{name: "twice a day, every 3 hours", job: job.Job{Every: day / 2}, tick: 3 * time.Hour},
+		{name: "weekly, every 3 hours", job: job.Job{Every: 7 * day}, tick: 3 * time.Hour},
+		{name: "monthly, every day", job: job.Job{Months: 1}, tick: time.Hour, fires: hours(1)},
+		{name: "hourly, every 30 seconds in office hours", job: hourly, tick: 30 * time.Second, fires: hours(9, 10, 11, 13, 14), days: 3},
+		{name: "hourly, every 10 minutes in office hours", job: hourly, tick: 10 * time.Minute, fires: hours(9, 10, 11), skews: skews, days: 3},
+		{name: "hourly, every 77 seconds", job: hourly, tick: 77 * time.Second, days: 2},
+	}
+}
+
+func TestYearOfCorrectSchedulesIsSilent(t *testing.T) {
+	for i, name := range []string{"America/Chicago", "UTC", "America/New_York", "Europe/Berlin", "Atlantic/Azores", "Australia/Lord_Howe"} {
+		t.Run(name, func(t *testing.T) {
+			if i > 0 {
+				servertest.Long(t)
 			}
-			var s state
-			for _, clock := range tc.successes {
-				j, period := callAt(clock)
-				run := Attempt{Outcome: Succeeded, Period: period, Started: j.At}
-				s.begin(run, j)
-				s.end(run, j)
-			}
-			j, period := callAt(tc.skipped)
-			if s.admit(period, j.length()) == nil {
-				t.Fatal("the call is not skipped")
-			}
-			got := s.doubt(j, zone)
-			if (got == "") != (tc.wantHint == "") || !strings.Contains(got, tc.wantHint) {
-				t.Errorf("got the warning %q, want one with %q", got, tc.wantHint)
+			local := zone(t, name)
+			job.SetHostZone(t, local)
+			for _, r := range routines() {
+				t.Run(r.name, func(t *testing.T) {
+					onSite(t, func(_ *testing.T, s *site) { r.play(s, local) })
+				})
 			}
 		})
+	}
+}
+
+// play checks that no call logs anything, and that each period with a start runs once.
+func (r routine) play(s *site, local *time.Location) {
+	var log strings.Builder
+	t, j, runs := s.t, r.job, map[string]int{}
+	j.Key = key
+	j.Work = func(_ context.Context, run *job.Run) error { runs[run.Period]++; return nil }
+	j.Options = []locker.Option{locker.WithMinHold(r.minHold), locker.WithLogger(slog.New(slog.NewTextHandler(&log, nil)))}
+	if r.zoned {
+		j.Location = local
+	}
+	skews := append([]time.Duration{0}, r.skews...)
+	slices.Sort(skews)
+	var hosts []*host
+	for _, skew := range skews {
+		hosts = append(hosts, newHost(t, s.store, skew.String()))
+	}
+	first := time.Date(2027, 3, 13, 0, 0, 0, 0, local) // the day before the clocks change in the US
+	last := first.AddDate(0, 0, cmp.Or(r.days, 365))
+	for clock := first; clock.Before(last); clock = clock.Add(r.tick) {
+		if r.fires != nil && !r.fires(clock) {
+			continue
+		}
+		for i, h := range hosts {
+			time.Sleep(time.Until(clock.Add(skews[i])))
+			period, _ := j.PeriodAt(time.Now())
+			if err := j.Do(t.Context(), h.client); runs[period] != 1 {
+				t.Fatalf("%s ran %d times: %v", period, runs[period], err)
+			}
+		}
+	}
+	if line, _, _ := strings.Cut(log.String(), "\n"); line != "" {
+		t.Errorf("got %d warnings, the first: %s", strings.Count(log.String(), "\n"), line)
 	}
 }

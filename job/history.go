@@ -62,10 +62,14 @@ func samePeriod(a string) func(string) bool {
 	return func(b string) bool { return comparePeriods(a, b) == 0 }
 }
 
+// hasOnlyLastSuccess reports whether an earlier release has dropped the list of successes.
+func (p *periods) hasOnlyLastSuccess() bool {
+	return len(p.Succeeded) == 0 && p.Length == "" && p.SucceededPeriod != ""
+}
+
 // successes returns a copy of the periods that are known to have succeeded, oldest first.
 func (p *periods) successes() []string {
-	fromEarlierRelease := len(p.Succeeded) == 0 && p.Length == ""
-	if fromEarlierRelease && p.SucceededPeriod != "" {
+	if p.hasOnlyLastSuccess() {
 		return []string{p.SucceededPeriod}
 	}
 	return slices.Clone(p.Succeeded)

@@ -83,8 +83,8 @@ type Job struct {
 // the lock. It returns nil if a success was recorded. Otherwise the error matches:
 //
 //   - The error of [locker.Client.Acquire], or [errors.ErrUnsupported] if the backend keeps no records.
-//   - [ErrSucceeded], [ErrSuperseded] or [ErrFuture], if the period was skipped. A skip that is probably
-//     wrong is also logged as a warning; see [locker.WithLogger].
+//   - [ErrSucceeded], [ErrSuperseded] or [ErrFuture], if the period was skipped. If that leaves work
+//     undone, this call or the next run logs a warning; see [locker.WithLogger].
 //   - The error of Recover or Work.
 //   - [locker.ErrLost], if the lock was lost.
 //   - The error of the record's server. Work may then have succeeded, and may run again.

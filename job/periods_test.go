@@ -184,19 +184,6 @@ func TestRunFromTheFuture(t *testing.T) {
 	})
 }
 
-func TestSkipAtABoundaryWarns(t *testing.T) {
-	onSite(t, func(t *testing.T, s *site) {
-		daily := job.Job{Every: day, Location: time.UTC, Work: succeed}
-		s.do(daily, nil)
-		time.Sleep(day - time.Minute)
-		equal(t, "log of a retry", s.warning(daily, job.ErrSucceeded), "")
-		time.Sleep(time.Minute - time.Second)
-		contains(t, s.warning(daily, job.ErrSucceeded), "Job.Offset")
-		daily.Offset = -time.Hour
-		s.do(daily, nil)
-	})
-}
-
 func TestMonthsAndOffsets(t *testing.T) {
 	berlin := zone(t, "Europe/Berlin")
 	for _, tc := range []struct {

@@ -62,6 +62,9 @@ func (r *runner) run(ctx context.Context, lock *locker.Lock) error {
 	if ctx.Err() != nil {
 		return context.Cause(ctx)
 	}
+	if warning := r.state.lostTurn(r.job); warning != "" {
+		r.warn(ctx, warning, "skipped", r.state.DoubtfulSkip.In(hostZone).Format(time.RFC3339))
+	}
 	r.state.begin(attempt, r.job)
 	if err := r.write(ctx); err != nil {
 		return err
@@ -88,14 +91,16 @@ func (r *runner) newAttempt() Attempt {
 	}
 }
 
-// skip ends a call whose period was not admitted, and warns if that is probably wrong.
+func (r *runner) warn(ctx context.Context, message string, args ...any) {
+	locklog.From(ctx).WarnContext(ctx, message, append([]any{"key", r.job.Key}, args...)...)
+}
+
+// skip ends a call whose period was not admitted, and warns if its work seems to be left undone.
 func (r *runner) skip(ctx context.Context, reason error) error {
-	warn := func(message string, args ...any) {
-		locklog.From(ctx).WarnContext(ctx, message, append([]any{"key", r.job.Key}, args...)...)
-	}
 	if errors.Is(reason, ErrSucceeded) {
-		if doubt := r.state.doubt(r.job, time.Local); doubt != "" {
-			warn(doubt, "period", r.period)
+		if r.state.DoubtfulSkip.IsZero() && r.state.doubtful(r.job) {
+			r.state.DoubtfulSkip = r.job.At.UTC()
+			_ = r.write(withoutRetries(ctx)) // only a warning depends on it
 		}
 		r.skipped = true
 		return r.job.fail(reason)
@@ -112,8 +117,10 @@ func (r *runner) skip(ctx context.Context, reason error) error {
 			return err
 		}
 	}
-	warn("the job was skipped, although its period may never have run; to run it, use Job.Force or --force",
-		"period", r.period, "newest", r.state.NewestPeriod)
+	if r.state.leftUndone(r.job, r.period) {
+		r.warn(ctx, "the job was skipped, although its period may never have run; to run it, use Job.Force or --force",
+			"period", r.period, "newest", r.state.NewestPeriod)
+	}
 	r.skipped = true
 	return r.job.fail(reason)
 }
@@ -201,8 +208,7 @@ func (r *runner) conclude(ctx context.Context, result error) error {
 	}
 	// A failure needs no retry, and its error matters more than this write's: without the write the
 	// run is unfinished too.
-	once, cancel := context.WithCancel(ctx)
-	cancel()
+	once := withoutRetries(ctx)
 	if r.refresh(once) == nil {
 		_ = r.write(once)
 	}
@@ -265,6 +271,13 @@ func (r *runner) write(ctx context.Context) error {
 
 // recordBackoff spaces the attempts to reach a record during an outage.
 var recordBackoff = pace.Backoff{Min: 100 * time.Millisecond, Max: 2 * time.Second}
+
+// withoutRetries returns a context with which retry makes one attempt.
+func withoutRetries(ctx context.Context) context.Context {
+	ctx, cancel := context.WithCancel(ctx)
+	cancel()
+	return ctx
+}
 
 // retry calls access once, and again during an outage while ctx is not done and the lock is valid.
 func (r *runner) retry(ctx context.Context, access func(context.Context) error) error {

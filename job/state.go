@@ -57,6 +57,8 @@ type state struct {
 	LastFailure Attempt `json:"last_failure,omitzero"` // of work or of recovery
 	Failures    int     `json:"failures,omitzero"`     // since LastSuccess
 
+	DoubtfulSkip time.Time `json:"doubtful_skip,omitzero"` // the first since Last; see state.doubtful
+
 	periods
 	CheckpointPeriod string `json:"checkpoint_period,omitzero"`
 	checkpoint       []byte
@@ -121,6 +123,7 @@ func (s *state) countFailure(a Attempt) {
 // begin records that the work of a is about to start.
 func (s *state) begin(a Attempt, j Job) {
 	s.Last, s.Recovered = a, false
+	s.DoubtfulSkip = time.Time{}
 	if a.Period == "" {
 		return
 	}

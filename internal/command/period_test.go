@@ -84,7 +84,8 @@ func TestPeriodFlags(t *testing.T) {
 	j.prints(`locker run --key k --period v10 --keep-checkpoint -c 'echo $LOCKER_RESUME; exit 1'`, 1, "7\n")
 	j.prints(`locker run --key k --period v11 --recover 'echo $LOCKER_PREVIOUS_PERIOD' -c 'echo "[$LOCKER_RESUME]"'`, 0, "v10\n[]\n")
 	j.prints(`locker run --key plain --recover --force true`, 0, "") // an older flag takes a newer one as its value
-	j.start(`locker run --once-per day true`).ends(0, "without --key")
+	j.prints(`locker run --once-per day true 2>&1`, 0, "")
+	j.start(`locker run --verbose --once-per day echo`).ends(0, "without --key")
 	for flags, want := range map[string]string{
 		"--force":                              "requires --once-per or --period",
 		"--period-offset 1h":                   "requires --once-per",
@@ -99,13 +100,19 @@ func TestPeriodFlags(t *testing.T) {
 	}
 }
 
-func TestSkipOnAnotherLocalDayWarns(t *testing.T) {
+func TestRunAfterALostLocalDayWarns(t *testing.T) {
 	t.Parallel()
-	j := newRecorded(t)
-	j.writeSuccess(time.Date(2020, 1, 2, 0, 0, 0, 0, time.UTC)) // on 1 January in the host's zone
-	const line = "TZ=America/New_York locker run --key k --once-per 1d --period 2020-01-02T23:30:00Z -E 0 "
-	j.start(line+"false").ends(0, "set the zone")
-	j.prints(line+"--time-zone UTC false 2>&1", 0, "")
+	for flags, want := range map[string]bool{"": true, "--time-zone UTC": false} {
+		j := newRecorded(t)
+		j.writeSuccess(time.Date(2020, 1, 2, 0, 0, 0, 0, time.UTC)) // on 1 January in the host's zone
+		line := "TZ=America/New_York locker run --key k --once-per 1d -E 0 " + flags
+		j.prints(line+" --period 2020-01-02T23:30:00Z false 2>&1", 0, "")
+		next := j.start(line + " --period 2020-01-03T23:30:00Z echo ran")
+		next.ends(0, "ran")
+		if strings.Contains(next.output(), "set the zone") != want {
+			t.Errorf("%q: got %q, want a warning: %v", flags, next.output(), want)
+		}
+	}
 }
 
 func TestRecordFromTheFuture(t *testing.T) {
@@ -127,6 +134,36 @@ func TestSilentSkipBehindADeadHolderWarns(t *testing.T) {
 	j.prints(line, 0, "")
 	signalTo(t, holder.Process.Pid, syscall.SIGKILL)
 	eventually(t, "the skip warns", func() bool { return strings.Contains(j.start(line).output(), "a holder that has died") })
+}
+
+func TestSkipBehindAMinimumHold(t *testing.T) {
+	t.Parallel()
+	j := newRecorded(t)
+	const line = `locker run --no-wait --min-hold 1h -E 0 `
+	j.prints(line+`--key k --period 1 echo ran 2>&1`, 0, "ran\n")
+	j.prints(line+`--key k --period 1 false 2>&1`, 0, "")
+	j.prints(line+`--key k --period 2 false 2>&1`, 0, "")
+	j.prints(line+`--key other --extra-key k --period 1 false 2>&1`, 0, "")
+
+	j.prints(line+`--key failing --period 1 false 2>&1`, 1, "")
+	j.start(line+`--key failing --period 1 false`).ends(0, "a run that has failed")
+}
+
+func TestDeadHolderAfterASuccess(t *testing.T) {
+	t.Parallel()
+	const line = `locker run --key k --no-wait --period 1 -E 0 `
+	killAfterSuccess := func(flags ...string) recorded {
+		j := newRecorded(t)
+		j.prints(line+"true", 0, "")
+		holder := hold(t, j.locks, append(flags, "--key", "k", "--ttl", "5m")...)
+		signalTo(t, holder.Process.Pid, syscall.SIGKILL)
+		holder.code()
+		return j
+	}
+	j := killAfterSuccess()
+	j.prints(line+"false 2>&1", 0, "")
+	j.start(line+"--force false").ends(0, "a holder that has died")
+	killAfterSuccess("--period", "1", "--force").start(line+"false").ends(0, "a holder that has died")
 }
 
 func TestSecondRoleIsToldItsGrant(t *testing.T) {

@@ -144,7 +144,7 @@ func (j *job) hold(ctx context.Context, client *locker.Client) error {
 	case ctx.Err() != nil:
 		return context.Cause(ctx)
 	case j.locks == nil:
-		return j.notAcquired(err)
+		return j.notAcquired(ctx, client, err)
 	case j.succeeded: // the next run may skip the period, so a later loss must not undo the work
 		return j.exit.status
 	case j.exit.err != nil:
@@ -209,7 +209,7 @@ func (j *job) awaited(ctx context.Context, l locker.Locker) string {
 }
 
 // notAcquired reports a conflict. It returns any other error, such as an outage during the wait.
-func (j *job) notAcquired(err error) error {
+func (j *job) notAcquired(ctx context.Context, client *locker.Client, err error) error {
 	if e, ok := errors.AsType[*locker.Error](err); ok && e.Op == "do" { // DoAll refused its arguments
 		return usageError{e.Err}
 	}
@@ -225,8 +225,8 @@ func (j *job) notAcquired(err error) error {
 	held = cmp.Or(held, &locker.HeldError{Key: j.key})
 	if j.heldCode != exitOK {
 		printMessage("%s; %s was not started", j.conflict(held), j.program())
-	} else if j.periodic {
-		j.warnIfHolderDied(held)
+	} else if j.periodic && hasExited(held.Holder) {
+		j.warnIfPeriodAtRisk(ctx, client, held)
 	}
 	return exitError(j.heldCode)
 }

@@ -294,7 +294,7 @@ func (o *runOptions) parseKeys(cmd *cli.Command) error {
 			hideArguments(o.key, o.program())
 		}
 		if o.periodic {
-			warn("without --key, a period runs again whenever the command's path or arguments change")
+			advise("without --key, a period runs again whenever the command's path or arguments change")
 		}
 	case cmd.Count("key") > 1:
 		advise("only the last --key is locked; use --extra-key to lock several keys")

@@ -87,20 +87,47 @@ func (j *job) skipped(reason error, code int) error {
 	return exitError(code)
 }
 
-// warnIfHolderDied warns if a period is skipped in silence for a lock whose holder was a locker on
-// this host that no longer runs. A supervisor that restarts a killed job meets that.
-func (j *job) warnIfHolderDied(held *locker.HeldError) {
-	rest, local := strings.CutPrefix(held.Holder, labelPrefix())
+// hasExited reports whether a holder's label names a locker on this host that no longer runs.
+func hasExited(holder string) bool {
+	rest, local := strings.CutPrefix(holder, labelPrefix())
 	number, _, _ := strings.Cut(rest, ":")
 	pid, err := strconv.Atoi(number)
 	if !local || err != nil || pid <= 0 {
-		return
+		return false
 	}
 	process, err := os.FindProcess(pid)
-	if err == nil && errors.Is(process.Signal(syscall.Signal(0)), os.ErrProcessDone) {
-		warn("%s was not started because of a holder that has died, so the period may be lost; "+
-			"use --wait and --done-exit-code 0 instead of --no-wait and -E 0", j.program())
+	return err == nil && errors.Is(process.Signal(syscall.Signal(0)), os.ErrProcessDone)
+}
+
+// warnIfPeriodAtRisk judges a silent skip behind a holder that has exited. A supervisor that restarts
+// a killed job meets such a holder, but so does any start during a minimum hold.
+func (j *job) warnIfPeriodAtRisk(ctx context.Context, client *locker.Client, held *locker.HeldError) {
+	ctx, cancel := context.WithTimeout(ctx, serverTimeout)
+	defer cancel()
+	// A record that cannot be read shows no success, so the skip warns.
+	status, _ := jobs.Job{Key: j.key}.Status(ctx, client)
+	if j.periodIsDone(status) {
+		return
 	}
+	if held.Key != j.key {
+		status, _ = jobs.Job{Key: held.Key}.Status(ctx, client)
+	}
+	cause := "a holder that has died"
+	switch last := status.Last; {
+	case last.Holder == held.Holder && last.Outcome == jobs.Succeeded:
+		return
+	case last.Holder == held.Holder && last.Outcome == jobs.Failed:
+		cause = "the lock of a run that has failed"
+	}
+	warn("%s was not started because of %s, so the period may be lost; "+
+		"use --wait and --done-exit-code 0 instead of --no-wait and -E 0", j.program(), cause)
+}
+
+// periodIsDone reports whether the run would have had nothing to do, even with the lock.
+func (j *job) periodIsDone(status jobs.Status) bool {
+	period, _ := j.spec.PeriodAt(j.spec.At) // parsePeriods has validated it
+	unfinishedRerun := status.Last.Period == period && status.Last.Outcome != jobs.Succeeded
+	return status.LastSuccess.Period == period && !unfinishedRerun && !j.spec.Force
 }
 
 func (j *job) runRecovery(previous jobs.Attempt) {

@@ -140,7 +140,7 @@ func parseSchedule(cmd *cli.Command) (jobs.Job, error) {
 	if err != nil {
 		return spec, usagef("--time-zone %q: %v", cmd.String("time-zone"), err)
 	}
-	if cmd.IsSet("time-zone") { // without it, a skip warns if the host's zone disagrees
+	if cmd.IsSet("time-zone") { // without it, a run warns after a period of the host's zone was lost
 		spec.Location = zone
 	}
 	spec.At, spec.Offset = time.Now(), cmd.Duration("period-offset")

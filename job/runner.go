@@ -19,6 +19,10 @@ const (
 	retryTimeout   = time.Minute
 )
 
+// handoverGap is how far a run advances the record's sequence number when it takes over from a run
+// with the same token. That run has detached the lock and may still write, but not this many times.
+const handoverGap = 1 << 20
+
 // runner performs one call of a job. It claims the record, writes it before the work, and writes it
 // again afterwards.
 type runner struct {
@@ -44,10 +48,13 @@ func (r *runner) run(ctx context.Context, lock *locker.Lock) error {
 	}
 	r.lock = lock
 	var err error
-	if r.state, err = r.claim(ctx); err != nil {
+	if r.state, r.seq, err = r.claim(ctx); err != nil {
 		return err
 	}
 	r.id = runID(lock.Token(), r.seq)
+	if last := r.state.Last; last.Outcome == Running && last.Token == lock.Token() {
+		r.seq += handoverGap
+	}
 	r.state.markVanished()
 	r.state.Recovering = false // a recovery that is still on record has vanished
 	if skip := r.state.admit(r.period, r.job.length()); skip != nil && !r.job.Force {
@@ -215,25 +222,24 @@ func (r *runner) conclude(ctx context.Context, result error) error {
 	return result
 }
 
-// claim fences out earlier runs and returns the stored state.
-func (r *runner) claim(ctx context.Context) (state, error) {
+// claim fences out earlier runs and returns the stored state and its sequence number.
+func (r *runner) claim(ctx context.Context) (state, uint64, error) {
 	var rec locker.Record
 	err := r.retry(ctx, func(ctx context.Context) (err error) {
 		rec, err = r.store.ClaimRecord(ctx, r.job.Key, r.lock.Token())
 		return err
 	})
 	if errors.Is(err, locker.ErrStaleToken) && r.lock.Err() == nil {
-		return state{}, fmt.Errorf("%w; if the lock server was replaced or lost its data, delete the job's record", err)
+		return state{}, 0, fmt.Errorf("%w; if the lock server was replaced or lost its data, delete the job's record", err)
 	}
 	if err != nil {
-		return state{}, err
+		return state{}, 0, err
 	}
-	r.seq = max(r.seq, rec.Seq)
 	s, err := decode(rec)
 	if err != nil {
-		return state{}, r.job.fail(err)
+		return state{}, 0, r.job.fail(err)
 	}
-	return s, nil
+	return s, rec.Seq, nil
 }
 
 // refresh reads the checkpoint that was really stored, if that is in doubt. The claim waits for a
@@ -242,11 +248,13 @@ func (r *runner) refresh(ctx context.Context) error {
 	if !r.unsure {
 		return nil
 	}
-	stored, err := r.claim(ctx)
+	stored, seq, err := r.claim(ctx)
 	if err != nil {
 		return err
 	}
-	if stored.Last.Outcome == "" { // the record was deleted during the run, and must stay empty
+	deleted := stored.Last.Outcome == "" // the record must then stay empty
+	handedOver := seq > r.seq
+	if deleted || handedOver {
 		return r.job.fail(locker.ErrStaleToken)
 	}
 	r.state.checkpoint, r.state.CheckpointPeriod, r.unsure = stored.checkpoint, stored.CheckpointPeriod, false

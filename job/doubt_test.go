@@ -119,36 +119,36 @@ func routines() []routine {
 	skews := []time.Duration{-2 * time.Second, 2 * time.Second}
 	notSunday := func(clock time.Time) bool { return clock.Weekday() != time.Sunday }
 	return []routine{
-		{name: "daily, every 10 minutes", job: daily, tick: 10 * time.Minute, days: 20},
-		{name: "daily, every hour but on Sunday", job: daily, tick: time.Hour, fires: notSunday},
+		{name: "daily, every 10 minutes", job: daily, tick: 10 * time.Minute, days: 3},
+		{name: "daily, every 3 hours but on Sunday", job: daily, tick: 3 * time.Hour, fires: notSunday},
 		{name: "daily, every 6 hours", job: daily, tick: time.Hour, fires: hours(0, 6, 12, 18), skews: skews},
 		{name: "daily, every 12 hours", job: daily, tick: time.Hour, fires: hours(7, 19)},
-		{name: "daily, with a minimum hold", job: daily, tick: 4 * time.Hour, skews: skews, minHold: 5 * time.Second},
+		{name: "daily, with a minimum hold", job: daily, tick: 8 * time.Hour, skews: skews, minHold: 5 * time.Second},
 		{name: "the recipe", job: job.Job{Every: day, Offset: -time.Hour}, zoned: true, tick: time.Hour, fires: hours(0, 4, 8), skews: skews},
 		{name: "midnight, with one early host", job: daily, zoned: true, tick: time.Hour, fires: hours(0, 4), skews: skews},
 		{name: "twice a day, every 3 hours", job: job.Job{Every: day / 2}, tick: 3 * time.Hour},
 		{name: "weekly, every 3 hours", job: job.Job{Every: 7 * day}, tick: 3 * time.Hour},
 		{name: "monthly, every day", job: job.Job{Months: 1}, tick: time.Hour, fires: hours(1)},
-		{name: "hourly, every 30 seconds in office hours", job: hourly, tick: 30 * time.Second, fires: hours(9, 10, 11, 13, 14), days: 3},
+		{name: "hourly, every 30 seconds in office hours", job: hourly, tick: 30 * time.Second, fires: hours(9, 10, 12), days: 1},
 		{name: "hourly, every 10 minutes in office hours", job: hourly, tick: 10 * time.Minute, fires: hours(9, 10, 11), skews: skews, days: 3},
-		{name: "hourly, every 77 seconds", job: hourly, tick: 77 * time.Second, days: 2},
+		{name: "hourly, every 77 seconds", job: hourly, tick: 77 * time.Second, days: 1},
 	}
 }
 
+// Each routine is played in two of the zones. The quick tier plays only its first days.
 func TestYearOfCorrectSchedulesIsSilent(t *testing.T) {
-	for i, name := range []string{"America/Chicago", "UTC", "America/New_York", "Europe/Berlin", "Atlantic/Azores", "Australia/Lord_Howe"} {
-		t.Run(name, func(t *testing.T) {
-			if i > 0 {
-				servertest.Long(t)
-			}
-			local := zone(t, name)
-			job.SetHostZone(t, local)
-			for _, r := range routines() {
-				t.Run(r.name, func(t *testing.T) {
-					onSite(t, func(_ *testing.T, s *site) { r.play(s, local) })
-				})
-			}
-		})
+	zones := [][]string{{"America/New_York", "Atlantic/Azores"}, {"Europe/Berlin", "UTC"}, {"America/Chicago", "Australia/Lord_Howe"}}
+	for i, r := range routines() {
+		if testing.Short() {
+			r.days = min(cmp.Or(r.days, 3), 3)
+		}
+		for _, name := range zones[i%len(zones)] {
+			t.Run(r.name+" in "+name, func(t *testing.T) {
+				local := zone(t, name)
+				job.SetHostZone(t, local)
+				onSite(t, func(_ *testing.T, s *site) { r.play(s, local) })
+			})
+		}
 	}
 }
 

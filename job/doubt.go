@@ -6,8 +6,8 @@ import "time"
 // skipped. That call cannot tell whether it is a turn or a retry. It only notes its time in the
 // record, and the next run warns if nothing has run in its place.
 
-// hostZone is the zone in which a scheduler on this host counts days.
-var hostZone = time.Local
+// hostZone returns the zone in which a scheduler on this host counts days. Tests replace it.
+var hostZone = func() *time.Location { return time.Local }
 
 // nearBoundary is how close to a boundary a call must be to count as scheduled at it. It is less than
 // a minute, so that a job that is retried every minute does not count.
@@ -72,13 +72,13 @@ func (s *state) missesLocalPeriod(j Job) bool {
 
 // inLaterLocalPeriod reports whether t would be in a later period than u, were they in the host's zone.
 func (j Job) inLaterLocalPeriod(t, u time.Time) bool {
-	j.Location = hostZone
+	j.Location = hostZone()
 	return j.start(t).After(j.start(u))
 }
 
 func clocksChanged(from, to time.Time) bool {
-	_, before := from.In(hostZone).Zone()
-	_, after := to.In(hostZone).Zone()
+	_, before := from.In(hostZone()).Zone()
+	_, after := to.In(hostZone()).Zone()
 	return before != after
 }
 

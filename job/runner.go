@@ -70,7 +70,7 @@ func (r *runner) run(ctx context.Context, lock *locker.Lock) error {
 		return context.Cause(ctx)
 	}
 	if warning := r.state.lostTurn(r.job); warning != "" {
-		r.warn(ctx, warning, "skipped", r.state.DoubtfulSkip.In(hostZone).Format(time.RFC3339))
+		r.warn(ctx, warning, "skipped", r.state.DoubtfulSkip.In(hostZone()).Format(time.RFC3339))
 	}
 	r.state.begin(attempt, r.job)
 	if err := r.write(ctx); err != nil {

@@ -39,6 +39,9 @@ type Client struct {
 	closed  atomic.Bool             // Close has been called
 	done    chan struct{}           // closed when Close has finished
 
+	attaching     context.Context    // done once Close has begun or Shutdown has timed out
+	stopAttaching context.CancelFunc // of attaching; called under mu
+
 	mu    sync.Mutex
 	locks map[*Lock]struct{} // locks that are held or not yet cleaned up
 	work  sync.WaitGroup     // what Close waits for: calls, locks and cleanups
@@ -80,6 +83,7 @@ func New(l Locker, opts ...Option) (*Client, error) {
 	c.cleanups = cleanups{work: &c.work, queues: make(map[cleanupClass]*cleanupQueue)}
 	c.ctx, c.cancel = context.WithCancelCause(context.Background())
 	c.closing, c.halt = context.WithCancel(context.Background())
+	c.attaching, c.stopAttaching = context.WithCancel(context.Background())
 	c.logLostBatches()
 	return c, nil
 }
@@ -102,7 +106,11 @@ func (c *Client) begin(group *sync.WaitGroup) error {
 func (c *Client) keep(l *Lock) error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if c.ctx.Err() != nil {
+	open := c.ctx
+	if l.attached { // its ticket is used up, so the work must run even during Shutdown
+		open = c.attaching
+	}
+	if open.Err() != nil {
 		return ErrClosed
 	}
 	c.locks[l] = struct{}{}

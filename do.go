@@ -98,13 +98,19 @@ func (l *Lock) run(ctx context.Context, work func(context.Context, *Lock) error)
 
 // finish releases the lock after the work. It returns the loss, if there was one.
 func (l *Lock) finish(ctx context.Context, work error) *LostError {
-	err := l.release(ctx, l.settings.minHold, work)
+	var err error
+	unconfirmed := "release not confirmed after the work finished; the lock will expire"
+	if work != nil && l.keepAs != nil {
+		unconfirmed = "the lock may not have been kept for the ticket's next use"
+		err = l.endOnce(work, func() error { return l.keepTicket(ctx) })
+	} else {
+		err = l.release(ctx, l.settings.minHold, work)
+	}
 	if lost, ok := errors.AsType[*LostError](err); ok {
 		return lost
 	}
 	if err != nil {
-		l.settings.logger.WarnContext(ctx, "release not confirmed after the work finished; the lock will expire",
-			"key", l.lease.Key, "token", l.lease.Token, "error", err)
+		l.settings.logger.WarnContext(ctx, unconfirmed, "key", l.lease.Key, "token", l.lease.Token, "error", err)
 	}
 	return nil
 }

@@ -20,6 +20,8 @@ var (
 	ErrRefused = errors.New("locker: request refused")
 	// ErrLost means that a lock ended without being released. See [LostError].
 	ErrLost = errors.New("locker: lock lost")
+	// ErrTicketGone means that a [Ticket] could not be attached, so no work has run. It matches ErrLost.
+	ErrTicketGone = fmt.Errorf("the ticket has been used, has expired, or belongs to another server or prefix: %w", ErrLost)
 	// ErrReleased is the cause with which Release and Detach cancel a Lock's context.
 	ErrReleased = errors.New("locker: lock released")
 	// ErrClosed means that the Client or Locker was closed.

@@ -47,16 +47,15 @@ func ExampleLock_Detach() {
 		return enqueue(ticket)
 	}
 	process := func(ctx context.Context, ticket locker.Ticket) error {
-		err := worker.DoAttached(ctx, ticket, func(ctx context.Context, lock *locker.Lock) error {
+		return worker.DoAttached(ctx, ticket, func(ctx context.Context, lock *locker.Lock) error {
 			return ship(ctx, lock.Token())
 		})
-		return err
 	}
 
 	ctx := context.Background()
 	fmt.Println(handle(ctx))
 	fmt.Println(process(ctx, message))
-	fmt.Println(errors.Is(process(ctx, message), locker.ErrLost))
+	fmt.Println(errors.Is(process(ctx, message), locker.ErrTicketGone))
 	// Output:
 	// <nil>
 	// shipping with token 1
@@ -121,5 +120,52 @@ func ExampleTicket() {
 	fmt.Println(other.Break(ctx, ticket.Key(), ticket.Token()))
 	// Output:
 	// deploy 1
+	// <nil>
+}
+
+// A queue delivers a message until the worker returns nil. The work fails once, and then a worker dies.
+func ExampleWithKeepTicket() {
+	ctx := context.Background()
+	api, worker := twoProcesses()
+	defer api.Close()
+	defer worker.Close()
+	gatewayErr := errors.New("the gateway is down")
+	shipped := make(map[string]bool)
+	shipOnce := func(_ context.Context, lock *locker.Lock) error {
+		if gatewayErr == nil && !shipped[lock.Key()] {
+			shipped[lock.Key()] = true
+			fmt.Println("shipping", lock.Key())
+		}
+		return gatewayErr
+	}
+	process := func(ticket locker.Ticket) error {
+		err := worker.DoAttached(ctx, ticket, shipOnce, locker.WithKeepTicket(time.Hour))
+		if errors.Is(err, locker.ErrTicketGone) { // a worker has died, or the message is a duplicate
+			err = worker.Do(ctx, ticket.Key(), shipOnce, locker.WithNoWait())
+		}
+		return err // unless it is nil, the queue delivers the message again
+	}
+
+	ticket := detached(ctx, api, "order/1")
+	fmt.Println(process(ticket))
+	gatewayErr = nil
+	fmt.Println(process(ticket))
+	fmt.Println(process(ticket))
+
+	ticket = detached(ctx, api, "order/2")
+	dead, err := api.Attach(ctx, ticket)
+	if err != nil {
+		log.Fatal(err)
+	}
+	fmt.Println(errors.Is(process(ticket), locker.ErrHeld))
+	_ = dead.Release(ctx) // as when its TTL ends
+	fmt.Println(process(ticket))
+	// Output:
+	// the gateway is down
+	// shipping order/1
+	// <nil>
+	// <nil>
+	// true
+	// shipping order/2
 	// <nil>
 }

@@ -17,6 +17,8 @@ type Lock struct {
 	settings *settings               // the options of the call that acquired it
 	key      string                  // as the caller named it, without a slot
 	slot     int                     // which of the key's permits it is; 0 for a plain lock
+	attached bool                    // it comes from a ticket
+	keepAs   *Request                // takes over the lease if the work fails; nil without WithKeepTicket
 	ctx      context.Context         // canceled when the lock ends or Shutdown times out
 	cancel   context.CancelCauseFunc // cancels ctx
 	entry    renewal.Entry[*Lock]    // belongs to the Client's scheduler

@@ -19,7 +19,8 @@ type Option interface {
 	option() // distinguishes an Option from a DoOption
 }
 
-// A DoOption configures [Client.Do], [Client.DoAll] or [Client.Lead]. Every [Option] is a DoOption.
+// A DoOption configures [Client.Do], [Client.DoAll], [Client.DoAttached] or [Client.Lead].
+// Every [Option] is a DoOption.
 type DoOption interface {
 	apply(*settings) error
 }
@@ -40,6 +41,8 @@ type settings struct {
 	warnBefore     time.Duration
 	warn           func(*Lock)
 	releaseTimeout time.Duration
+	stallTimeout   time.Duration // replaces releaseTimeout while the server is silent, if it is longer
+	keepTicket     time.Duration // 0: DoAttached releases the lock after a failure too
 	margin         time.Duration // 0: only the allowance for clock drift
 	connectWait    time.Duration
 	permits        int
@@ -70,6 +73,7 @@ func defaultSettings() settings {
 		ttl:            defaultTTL,
 		holder:         fmt.Sprintf("%s pid %d", host, os.Getpid()),
 		releaseTimeout: defaultReleaseTimeout,
+		stallTimeout:   defaultStallTimeout,
 		logger:         slog.New(slog.DiscardHandler),
 	}
 }
@@ -267,9 +271,13 @@ func WithWarning(before time.Duration, warn func(*Lock)) Option {
 }
 
 // WithReleaseTimeout limits the time for a release, including its retries, and for each background
-// cleanup. The default is 5 seconds.
+// cleanup. The default is 5 seconds. Without this option, a release also waits for a server that is
+// slow or silent: until the lock's deadline, and for 15 seconds at most.
 func WithReleaseTimeout(d time.Duration) Option {
-	return positive("WithReleaseTimeout", d, func(s *settings) { s.releaseTimeout = d })
+	return positive("WithReleaseTimeout", d, func(s *settings) {
+		s.releaseTimeout = d
+		s.stallTimeout = d
+	})
 }
 
 // WithLogger sets the logger for lost locks, failed renewals and cleanups, releases with an unknown

@@ -10,11 +10,10 @@ import (
 	"github.com/locker/locker/internal/pace"
 )
 
-// The timing of a release's attempts, as divisors of the release timeout.
+// The pauses between a release's attempts, as divisors of the release timeout.
 const (
-	attemptsPerTimeout = 3   // an attempt that hangs leaves time for two more
-	firstRetryDivisor  = 500 // the first retry is prompt, because a stale connection is the usual cause
-	lastRetryDivisor   = 8   // later ones stay frequent enough to notice a recovery in time
+	firstRetryDivisor = 500 // the first retry is prompt, because a stale connection is the usual cause
+	lastRetryDivisor  = 8   // later ones stay frequent enough to notice a recovery in time
 )
 
 // releaseResult passes the result of a Lock's first Release or Detach to later calls.
@@ -78,7 +77,9 @@ func (l *Lock) endOnce(work error, dispose func() error) error {
 // giveUp disposes of the lease of a lock in stateReleasing. It keeps the lease for the minimum hold,
 // or else releases it at the server.
 func (l *Lock) giveUp(ctx context.Context, minHold time.Duration) error {
-	bounded, cancel := context.WithTimeout(context.WithoutCancel(ctx), l.settings.releaseTimeout)
+	ctx = context.WithoutCancel(ctx)
+	tries := l.settings.newAttempts(0, time.Until(l.Deadline()))
+	bounded, cancel := context.WithDeadline(ctx, tries.retryUntil)
 	defer cancel()
 	err := l.stopRenewals(bounded)
 	renewalsStopped := err == nil
@@ -101,9 +102,9 @@ func (l *Lock) giveUp(ctx context.Context, minHold time.Duration) error {
 	l.passTurn()
 	l.mu.Unlock()
 	if l.settings.permits > 1 { // a permit is offered to the next caller only after its release
-		bounded = backlog.With(bounded, func() []time.Time { return l.client.semaphores.deadlines(l) })
+		ctx = backlog.With(ctx, func() []time.Time { return l.client.semaphores.deadlines(l) })
 	}
-	err = l.client.releaseLease(bounded, l.lease, l.settings)
+	err = l.client.repeatRelease(ctx, l.lease, tries, l.settings)
 	l.forget()
 	if errors.Is(err, ErrLost) {
 		return l.explainMissingLease()
@@ -139,14 +140,20 @@ func (l *Lock) stopRenewals(ctx context.Context) error {
 	}
 }
 
-// releaseLease retries until the server replies or ctx's deadline is reached; ctx must have one.
-// ErrLost counts as a loss only on the first attempt. On a retry, it is taken to mean that an earlier
-// attempt succeeded.
+// releaseLease is repeatRelease for a cleanup, which ends at ctx's deadline. Ctx must have one.
 func (c *Client) releaseLease(ctx context.Context, lease Lease, s *settings) error {
-	deadline, _ := ctx.Deadline()
+	tries := s.newAttempts(0, 0)
+	tries.deadline, _ = ctx.Deadline()
+	tries.retryUntil = tries.deadline
+	return c.repeatRelease(ctx, lease, tries, s)
+}
+
+// repeatRelease retries until the server replies or the attempts are used up. ErrLost counts as a loss
+// only on the first attempt. On a retry, it is taken to mean that an earlier attempt succeeded.
+func (c *Client) repeatRelease(ctx context.Context, lease Lease, tries attempts, s *settings) error {
 	backoff := pace.Backoff{Min: s.releaseTimeout / firstRetryDivisor, Max: s.releaseTimeout / lastRetryDivisor}
 	for retries := 0; ; retries++ {
-		call, cancel := context.WithTimeout(ctx, s.releaseTimeout/attemptsPerTimeout)
+		call, cancel := context.WithTimeout(ctx, tries.begin())
 		err := c.locker.Release(call, lease)
 		cancel()
 		if retries > 0 && errors.Is(err, ErrLost) {
@@ -158,7 +165,7 @@ func (c *Client) releaseLease(ctx context.Context, lease Lease, s *settings) err
 			return err
 		}
 		delay := pace.Jitter(backoff.Delay(retries))
-		if time.Until(deadline) <= delay {
+		if !tries.retryAfter(delay) {
 			return err
 		}
 		pace.Sleep(ctx, delay)

@@ -10,6 +10,7 @@ import (
 // with ErrClosed and cancels the contexts of [Client.Lead]. It keeps renewing held locks until every
 // Do and its compensation have returned and every lock from Acquire has been released. It also waits
 // for minimum holds that depend on this process (see [WithMinHold]). Then it calls Close.
+// A ticket that is being attached counts as running work.
 //
 // If ctx is done first, Shutdown cancels the remaining locks' contexts with the cause ErrClosed and
 // returns ctx's error. Those locks are still renewed until their work returns, and the Client closes
@@ -17,8 +18,7 @@ import (
 //
 // Shutdown must not be called from work, a compensation or a callback, because it waits for them.
 func (c *Client) Shutdown(ctx context.Context) error {
-	locks := c.refuse()
-	for _, l := range locks {
+	for _, l := range c.refuse() {
 		l.mu.Lock()
 		if l.state == stateMinHold {
 			l.leaveToServer()
@@ -35,7 +35,7 @@ func (c *Client) Shutdown(ctx context.Context) error {
 	case err := <-closed:
 		return err
 	case <-ctx.Done():
-		for _, l := range locks {
+		for _, l := range c.refuseAll() {
 			l.cancel(ErrClosed) // renewals continue
 		}
 		return ctx.Err()
@@ -56,7 +56,7 @@ func (c *Client) Close() error {
 		return nil
 	}
 	defer close(c.done)
-	locks := c.refuse()
+	locks := c.refuseAll()
 	c.halt()
 	for _, l := range locks {
 		l.close()
@@ -75,6 +75,15 @@ func (c *Client) refuse() []*Lock {
 	defer c.mu.Unlock()
 	c.cancel(ErrClosed)
 	c.cleanups.close()
+	return slices.Collect(maps.Keys(c.locks))
+}
+
+// refuseAll is like refuse, but also ends the calls that are attaching a ticket.
+func (c *Client) refuseAll() []*Lock {
+	c.refuse()
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.stopAttaching()
 	return slices.Collect(maps.Keys(c.locks))
 }
 

@@ -49,10 +49,11 @@ func Parse(text string) (Fields, error) {
 type ID string
 
 const (
-	detached, attached = "t", "a"
+	detached, attached, revoked = "t", "a", "r"
 
 	sharedLength, ownLength = 15, 20
 	idLength                = 1 + sharedLength + ownLength
+	keptLength              = idLength - ownLength/2             // the part of its ID that a kept ticket retains
 	alphabet                = "ABCDEFGHIJKLMNOPQRSTUVWXYZ234567" // of rand.Text
 )
 
@@ -61,6 +62,20 @@ func (id ID) NextDetached() ID { return id.next(detached) }
 
 // NextAttached returns a new ID for the holder that follows the ticket with this ID.
 func (id ID) NextAttached() ID { return id.next(attached) }
+
+// NextRevoked returns a new ID for the lease that keeps the key while this ID's holder is stopping.
+func (id ID) NextRevoked() ID { return id.next(revoked) }
+
+// NextKept returns a new ID for a lease that waits for the same ticket as this detached one.
+func (id ID) NextKept() ID { return id[:keptLength] + ID(rand.Text()[:idLength-keptLength]) }
+
+// SameTicket reports whether two leases wait for the same ticket.
+func (id ID) SameTicket(other ID) bool {
+	return id.IsDetached() && other.IsDetached() && id[:keptLength] == other[:keptLength]
+}
+
+// IsRevoked reports whether the ID comes from NextRevoked.
+func (id ID) IsRevoked() bool { return id.shared() != "" && strings.HasPrefix(string(id), revoked) }
 
 func (id ID) next(state string) ID {
 	shared := id.shared()

@@ -1,0 +1,64 @@
+package locker
+
+import (
+	"time"
+
+	"github.com/locker/locker/internal/pace"
+)
+
+const (
+	// attemptsPerTimeout divides the release timeout, so that an attempt that hangs on a dead
+	// connection leaves time for two more.
+	attemptsPerTimeout = 3
+	// defaultStallTimeout outlasts any stall that a lock with the default TTL survives.
+	defaultStallTimeout = defaultTTL
+)
+
+// attempts times the attempts of one release or transfer. It gives a server that is silent more time
+// than one that returns errors, because the first may only be slow or paused.
+type attempts struct {
+	short, long time.Duration // limits for one attempt
+
+	retryUntil time.Time // no attempt follows a prompt failure after this
+	deadline   time.Time // every attempt has ended by then
+
+	sent     time.Time // when the latest attempt began
+	timeouts int       // how many have used up the short limit
+}
+
+// newAttempts starts the attempts for a lease that is worth waiting for during validFor. They go on
+// for the release timeout, or for wait if that is longer.
+func (s *settings) newAttempts(wait, validFor time.Duration) attempts {
+	now := time.Now()
+	retryFor := max(wait, s.releaseTimeout)
+	short := s.releaseTimeout / attemptsPerTimeout
+	return attempts{
+		short:      short,
+		long:       max(short, min(s.ttl, defaultStallTimeout)*2/3), // a repeat still finds a lease whose reply was lost
+		retryUntil: now.Add(retryFor),
+		deadline:   now.Add(max(retryFor, min(s.stallTimeout, validFor))),
+	}
+}
+
+// begin returns the limit for the next attempt. If short ones keep timing out, the cause is the
+// server, and more of them would only add load.
+func (a *attempts) begin() time.Duration {
+	a.sent = time.Now()
+	limit := a.short
+	if a.timeouts >= attemptsPerTimeout-1 {
+		limit = a.long
+	}
+	return min(limit, a.deadline.Sub(a.sent))
+}
+
+// retryAfter records that the attempt has failed, and reports whether another may follow after delay.
+func (a *attempts) retryAfter(delay time.Duration) bool {
+	took := time.Since(a.sent)
+	if took >= a.short {
+		a.timeouts++
+	}
+	if took > pace.Silence {
+		return delay < time.Until(a.deadline)
+	}
+	return delay < time.Until(a.retryUntil)
+}

@@ -38,6 +38,9 @@ func (b *Backend) Transfer(ctx context.Context, from locker.Lease, to locker.Req
 				return locker.ErrLost
 			}
 			lease.TTL = b.received.TTL(to, e.remaining())
+			if backend.Revokes(from) {
+				lease.TTL = max(lease.TTL, e.remaining())
+			}
 			return b.grant(ctx, &lease, e.Version)
 		})
 	})

@@ -97,12 +97,19 @@ func (b *Backend) takeEntry(ctx context.Context, from locker.Lease, r *request) 
 		if usable && e.Lease == r.lease.ID { // an earlier call has moved it
 			return nil
 		}
+		if backend.Revokes(from) { // the holder can renew its lease until the move
+			granted, err := b.leases.GrantedTTL(ctx, e.Lease)
+			if err != nil {
+				return err
+			}
+			r.TTL = max(r.TTL, granted)
+		}
 		if !usable || r.lease.Age() > r.lease.TTL/2 {
 			if err := b.replaceLease(ctx, r); err != nil {
 				return err
 			}
 		}
-		if err := b.move(ctx, e, r); !errors.Is(err, queue.ErrGone) {
+		if err := b.move(ctx, from, e, r); !errors.Is(err, queue.ErrGone) {
 			return err
 		}
 		usable = false
@@ -143,8 +150,11 @@ func (b *Backend) replaceLease(ctx context.Context, r *request) error {
 
 // move attaches e to the lease of r, and revokes its former one. The entry is still named after a
 // former lease, so that must never serve another request.
-func (b *Backend) move(ctx context.Context, e queue.Entry, r *request) error {
+func (b *Backend) move(ctx context.Context, from locker.Lease, e queue.Entry, r *request) error {
 	r.ticket = b.queues.Successor(e, r.lease.ID, queue.Value{ID: r.ID, Holder: r.Holder, Owner: b.id})
+	if backend.Revokes(from) && e.ID == from.ID {
+		return b.queues.Seize(ctx, e, r.ticket) // the holder revokes its lease, which has the notice
+	}
 	if err := b.queues.Move(ctx, e, r.ticket); err != nil {
 		return err
 	}

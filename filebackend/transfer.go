@@ -52,6 +52,10 @@ func (b *Backend) transfer(ctx context.Context, from locker.Lease, to locker.Req
 		if g.ID == to.ID { // an earlier call has returned the lease, and its caller relies on it
 			keep = max(keep, g.Until-t.now)
 		}
+		if backend.Revokes(from) {
+			keep = max(keep, g.Until-t.now)
+			t.notify = append(t.notify, g.entry)
+		}
 		g.entry = e
 		lease.Start = t.renew(to.ID, keep)
 		if len(t.Queue) > 0 {

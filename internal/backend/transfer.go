@@ -23,6 +23,17 @@ func CheckTransfer(from locker.Lease, to locker.Request) error {
 	return to.Validate()
 }
 
+// Revocation is the State of a lease that Transfer takes from a holder who may still be working. The
+// server then keeps the key at least until that lease would have ended, and the holder learns of the
+// loss as after Break. The command relies on this in every backend that processes can share.
+type Revocation struct{}
+
+// Revokes reports whether a Transfer from the lease is a [Revocation].
+func Revokes(from locker.Lease) bool {
+	_, ok := from.State.(Revocation)
+	return ok
+}
+
 // Received remembers for [FinishedFor] the requests to which Transfer has returned a lease. Their
 // callers rely on it, so a call that was delayed on its way to the backend must not shorten it. The
 // zero value is ready, and is safe for concurrent use.

@@ -140,6 +140,9 @@ func (j *job) hold(ctx context.Context, client *locker.Client) error {
 	}
 	endWait()
 	lost, isLost := errors.AsType[*locker.LostError](err)
+	if isLost && lost.Reason == locker.ReasonTaken {
+		defer j.freeRevoked(ctx, client)
+	}
 	switch {
 	case ctx.Err() != nil:
 		return context.Cause(ctx)

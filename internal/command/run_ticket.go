@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"os"
+	"strings"
 	"time"
 
 	"github.com/urfave/cli/v3"
@@ -19,7 +20,11 @@ func (o *runOptions) parseTicket(cmd *cli.Command) error {
 	if !explicit {
 		var inEnv bool
 		text, inEnv = os.LookupEnv(ticketVariable)
-		if !inEnv || cmd.IsSet("key") && o.key != locker.Ticket(text).Key() {
+		if !inEnv {
+			return nil
+		}
+		if cmd.IsSet("key") && o.key != locker.Ticket(text).Key() {
+			warnIfMeantFor(o.key, text)
 			return nil
 		}
 	}
@@ -43,6 +48,20 @@ func (o *runOptions) parseTicket(cmd *cli.Command) error {
 	return nil
 }
 
+// warnIfMeantFor warns that a run ignores the variable, unless it has a ticket for another key. The
+// run would wait for its own pipeline, or start between the steps of another.
+func warnIfMeantFor(key, text string) {
+	const effect = "so this run takes a lock of its own on"
+	switch unquoted := locker.Ticket(strings.Trim(text, "\"' \r\n")); {
+	case unquoted == "":
+		warn("%s is empty, %s %q; did locker acquire fail?", ticketVariable, effect, key)
+	case unquoted.Key() == key:
+		warn("%s contains quotes, %s %q; remove them", ticketVariable, effect, key)
+	case unquoted.Key() == "":
+		warn("%s is malformed, %s %q", ticketVariable, effect, key)
+	}
+}
+
 // errStepRuns means that another run has the ticket's lock, or had it when it was killed.
 var errStepRuns = errors.New("another step has the lock")
 
@@ -56,16 +75,9 @@ func (j *job) underTicket(ctx context.Context, client *locker.Client, work func(
 		if err != nil {
 			return err
 		}
-		current := ticket.Fields{Key: held.Key, Token: held.Token, ID: ticket.ID(held.ID)}
-		attached := false
-		err = client.DoAttached(ctx, locker.Ticket(current.String()), func(ctx context.Context, lock *locker.Lock) error {
-			attached = true
-			err := work(ctx, map[string]*locker.Lock{j.key: lock})
-			j.keepForNextStep(ctx, lock, held.Remaining)
-			return err
-		})
+		err = j.runStep(ctx, client, held, work)
 		// Another step may have attached the lock first. The next look tells that from its end.
-		maybeOvertaken := !attached && errors.Is(err, locker.ErrLost) && held.ID != tried
+		maybeOvertaken := errors.Is(err, locker.ErrTicketGone) && held.ID != tried
 		if !maybeOvertaken {
 			return err
 		}
@@ -73,15 +85,31 @@ func (j *job) underTicket(ctx context.Context, client *locker.Client, work func(
 	}
 }
 
-// keepForNextStep detaches a valid lock for the rest of its hold, and for at least one TTL.
-func (j *job) keepForNextStep(ctx context.Context, lock *locker.Lock, rest time.Duration) {
-	if lock.Err() != nil {
-		return
+// errStepEnded makes DoAttached keep the ticket, which it does only for unfinished work.
+var errStepEnded = errors.New("the pipeline has further steps")
+
+// keepAfterSignal is how long a step that was told to end still tries to keep the lock.
+const keepAfterSignal = 5 * time.Second
+
+// runStep runs work under a detached lock. It then keeps the lock for the rest of its hold, and for
+// at least one TTL.
+func (j *job) runStep(ctx context.Context, client *locker.Client, held locker.Holding, work func(context.Context, map[string]*locker.Lock) error) error {
+	current := ticket.Fields{Key: held.Key, Token: held.Token, ID: ticket.ID(held.ID)}
+	rest := min(max(held.Remaining, j.ttl), locker.MaxTTL)
+	var result error
+	stopSignals := func() {}
+	err := client.DoAttached(ctx, locker.Ticket(current.String()), func(ctx context.Context, lock *locker.Lock) error {
+		result = work(ctx, map[string]*locker.Lock{j.key: lock})
+		stopSignals = j.handleSignals(func(err error) { // an outage can hold the step up for all of --wait
+			time.AfterFunc(keepAfterSignal, func() { os.Exit(exitCode(err)) })
+		})
+		return errStepEnded
+	}, locker.WithKeepTicket(rest))
+	stopSignals()
+	if errors.Is(err, errStepEnded) && !errors.Is(err, locker.ErrLost) {
+		return result
 	}
-	_, err := lock.Detach(ctx, min(max(rest, j.ttl), locker.MaxTTL))
-	if err != nil && !errors.Is(err, locker.ErrLost) { // the caller reports a loss
-		warn("the lock was not kept for the next step: %s", describe(err))
-	}
+	return err
 }
 
 // ticketPoll is how often a run with --wait looks whether another step has ended.
@@ -93,7 +121,11 @@ func (j *job) awaitTicket(ctx context.Context, l locker.Locker, deadline time.Ti
 		looking, cancel := context.WithTimeout(ctx, serverTimeout)
 		held, err := findTicket(looking, l, *j.ticket)
 		cancel()
-		if err == nil && !ticket.ID(held.ID).IsDetached() {
+		switch id := ticket.ID(held.ID); {
+		case err != nil:
+		case id.IsRevoked():
+			err = locker.ErrLost
+		case !id.IsDetached():
 			err = errors.Join(errStepRuns, &locker.HeldError{Key: held.Key, Holder: held.Holder, Remaining: held.Remaining})
 		}
 		temporary := errors.Is(err, errStepRuns) || isOutage(err)

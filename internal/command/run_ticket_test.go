@@ -58,3 +58,27 @@ func TestStepIsOvertaken(t *testing.T) {
 		})
 	}
 }
+
+func TestReleaseOutlastsAShortOutage(t *testing.T) {
+	for outage, want := range map[time.Duration]error{10 * time.Second: nil, time.Minute: locker.ErrUnavailable} {
+		faketime.Test(t, func(t *testing.T) {
+			store := membackend.NewStore()
+			client, err := locker.New(store.Locker())
+			servertest.Must(t, err)
+			defer client.Close()
+			lock, err := client.Acquire(t.Context(), "k")
+			servertest.Must(t, err)
+			text, err := lock.Detach(t.Context(), time.Hour)
+			servertest.Must(t, err)
+			fields, err := ticket.Parse(string(text))
+			servertest.Must(t, err)
+
+			store.SetAvailable(false)
+			time.AfterFunc(outage, func() { store.SetAvailable(true) })
+			err = releaseTicket(t.Context(), client.Locker(), fields)
+			if freed := len(store.Holdings()) == 0; !errors.Is(err, want) || freed != (want == nil) {
+				t.Errorf("an outage of %v: got %v, want %v; freed: %v", outage, err, want, freed)
+			}
+		})
+	}
+}

@@ -6,8 +6,9 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
-	"os"
+	"os/signal"
 	"sync/atomic"
+	"syscall"
 	"time"
 
 	"github.com/urfave/cli/v3"
@@ -46,6 +47,7 @@ func acquireCommand(line *commandLine) *cli.Command {
 			if err := cmp.Or(line.checkValues(), line.checkSwitch("no-wait"), checkAcquire(cmd)); err != nil {
 				return err
 			}
+			signal.Ignore(syscall.SIGPIPE) // if nobody reads the ticket, the lock must still be ended
 			ctx, stop := untilSignal(ctx)
 			defer stop()
 			err := acquireTicket(ctx, cmd)
@@ -136,59 +138,6 @@ func checkTickets(l locker.Locker) error {
 		return usagef("the %s backend has no tickets; on PostgreSQL, use postgres+table://", l.Capabilities().Backend)
 	}
 	return nil
-}
-
-const releaseHelp = `Ends the lock of a ticket from "locker acquire", and never a later one.
-Without TICKET it reads LOCKER_TICKET. A step that still runs under the lock
-is stopped. The exit code is 76 if the lock had already ended.
-
-Example:
-  locker release "$ticket"`
-
-func releaseCommand() *cli.Command {
-	return &cli.Command{
-		Name:        "release",
-		Usage:       "end the lock of a ticket",
-		ArgsUsage:   "[TICKET]",
-		Description: releaseHelp,
-		Action: func(ctx context.Context, cmd *cli.Command) error {
-			text := os.Getenv(ticketVariable)
-			switch {
-			case cmd.NArg() == 1:
-				text = cmd.Args().First()
-			case cmd.NArg() > 1 || text == "":
-				return usagef("expected one ticket, or %s", ticketVariable)
-			}
-			t, err := ticket.Parse(text)
-			if err != nil {
-				return usageError{err}
-			}
-			l, err := openToInspect(ctx, cmd)
-			if err != nil {
-				return err
-			}
-			defer l.Close()
-			ctx, cancel := context.WithTimeout(ctx, serverTimeout)
-			defer cancel()
-			return releaseTicket(ctx, l, t)
-		},
-	}
-}
-
-func releaseTicket(ctx context.Context, l locker.Locker, t ticket.Fields) error {
-	breaker, ok := locker.As[locker.Breaker](l)
-	if !ok {
-		return usagef("this backend cannot break locks")
-	}
-	held, err := findTicket(ctx, l, t)
-	if err == nil {
-		err = breaker.Break(ctx, held)
-	}
-	if errors.Is(err, locker.ErrLost) {
-		printMessage("%s", ticketEnded(t))
-		return exitError(exitLost)
-	}
-	return err
 }
 
 // findTicket returns the current holder of a ticket's lock, or ErrLost. Each step detaches the lock

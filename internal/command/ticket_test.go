@@ -4,6 +4,7 @@ package command
 
 import (
 	"fmt"
+	"path/filepath"
 	"strconv"
 	"strings"
 	"syscall"
@@ -32,6 +33,52 @@ func testTicket(b backend) {
 	b.start("release", ticket).ends(exitLost, "has been released")
 	b.start("run", "--ticket", ticket, "true").ends(exitLost, "true was not started")
 	b.start("show", b.key).ends(0, "HOLDER")
+}
+
+// testReleaseDuringStep releases a ticket while its step runs, and takes long to stop.
+func testReleaseDuringStep(b backend) {
+	servertest.Long(b.T)
+	acquired := b.start("acquire", "--key", b.key, "--hold", "1h")
+	if b.scheme == "postgres" {
+		acquired.ends(exitUsage, "no tickets")
+		return
+	}
+	acquired.ends(0, "locker1:")
+	ticket := strings.TrimSpace(acquired.out.String())
+	files := newRecorded(b.T)
+	busy := filepath.Join(files.dir, "busy")
+	script := `trap 'sleep 3; rm "$0"; exit' TERM; echo yes >"$0"; while :; do sleep 0.1; done`
+	step := b.start("run", "--ticket", ticket, "--", "sh", "-c", script, busy)
+	files.await("busy")
+	next := b.start("run", "--key", b.key, "--", "test", "!", "-e", busy)
+	b.start("release", ticket).ends(0, "")
+	step.ends(exitLost, "was lost")
+	next.ends(0, "")
+}
+
+func TestStoppedStepFreesTheKeyBeforeItsTTL(t *testing.T) {
+	t.Parallel()
+	j := newRecorded(t)
+	j.prints("locker acquire --key k --hold 1h >ticket", 0, "")
+	step := j.start(`locker run --ticket $(cat ticket) --ttl 1h -c 'echo yes >busy; exec sleep 60'`)
+	j.await("busy")
+	j.prints("locker release $(cat ticket) && locker run --key k -n true", 0, "")
+	step.ends(exitLost, "was lost")
+}
+
+func TestUnreadTicketFreesTheKey(t *testing.T) {
+	t.Parallel()
+	j := newRecorded(t)
+	j.prints(`mkfifo closed; { read _ <closed; locker acquire --key k --hold 1h 2>&1; } | { exec <&-; echo >closed; }`, 0, "")
+	j.prints("locker run --key k -n true", 0, "")
+}
+
+func TestLabelSurvivesAStep(t *testing.T) {
+	t.Parallel()
+	j := newRecorded(t)
+	j.prints("locker acquire --key k --hold 1h --holder 'pipeline 7' >ticket", 0, "")
+	j.start("locker run --ticket $(cat ticket) --holder 'step 2' -- locker show k").ends(0, "step 2")
+	j.start("locker show k").ends(0, "pipeline 7")
 }
 
 // pipeline returns the steps of the manual's pipeline, and a directory with their programs.
@@ -94,4 +141,10 @@ func TestTicketInput(t *testing.T) {
 		j.start(script).ends(exitUsage, want)
 	}
 	j.prints(with+`locker release`, 0, "")
+
+	const quoted = `export LOCKER_TICKET="'$(cat ticket)'"; `
+	j.prints(quoted+`locker run --key other true`, 0, "")
+	j.start(quoted+`locker run --key 'a b:c' true`).ends(0, "contains quotes")
+	j.start(`LOCKER_TICKET= locker run --key k true`).ends(0, "is empty")
+	j.start(`LOCKER_TICKET=locker1:k locker run --key k true`).ends(0, "is malformed")
 }

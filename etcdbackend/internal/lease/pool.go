@@ -154,12 +154,22 @@ func (p *Pool) grant(ctx context.Context, ttl time.Duration) (*Lease, error) {
 
 // Remaining returns the whole seconds that any client's lease has left.
 func (p *Pool) Remaining(ctx context.Context, id clientv3.LeaseID) (time.Duration, error) {
-	r := rpc.Do(ctx, p.conn.Reads, func(ctx context.Context) (*pb.LeaseTimeToLiveResponse, error) {
+	r := p.timeToLive(ctx, id)
+	seconds := max(r.Reply.GetTTL(), 0) // an expired lease has -1
+	return time.Duration(seconds) * time.Second, r.Err
+}
+
+// GrantedTTL returns what a renewal gives any client's lease, or zero if it has expired.
+func (p *Pool) GrantedTTL(ctx context.Context, id clientv3.LeaseID) (time.Duration, error) {
+	r := p.timeToLive(ctx, id)
+	return time.Duration(r.Reply.GetGrantedTTL()) * time.Second, r.Err
+}
+
+func (p *Pool) timeToLive(ctx context.Context, id clientv3.LeaseID) rpc.Result[*pb.LeaseTimeToLiveResponse] {
+	return rpc.Do(ctx, p.conn.Reads, func(ctx context.Context) (*pb.LeaseTimeToLiveResponse, error) {
 		resp, err := p.client.LeaseTimeToLive(ctx, &pb.LeaseTimeToLiveRequest{ID: int64(id)})
 		return resp, p.conn.Verify(resp.GetHeader(), err)
 	})
-	seconds := max(r.Reply.GetTTL(), 0) // an expired lease has -1
-	return time.Duration(seconds) * time.Second, r.Err
 }
 
 // Close revokes the idle leases and waits for background work. All other calls must have returned.

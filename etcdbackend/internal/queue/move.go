@@ -16,9 +16,19 @@ func (s *Store) Successor(e Entry, lease clientv3.LeaseID, value Value) *Ticket 
 // Move rewrites e as its successor t. It returns [ErrGone] if e has left or moved elsewhere. A delayed
 // copy has no effect.
 func (s *Store) Move(ctx context.Context, e Entry, t *Ticket) error {
-	put, moved := t.put(), clientv3.OpTxn(t.exists(), nil, nil)
+	return s.move(ctx, e, t, t.put())
+}
+
+// Seize is like Move, but also leaves a notice for e's holder, as Break does.
+func (s *Store) Seize(ctx context.Context, e Entry, t *Ticket) error {
+	notice := clientv3.OpPut(s.layout.notices(e.Owner)+e.ID, "", clientv3.WithLease(e.Lease))
+	return s.move(ctx, e, t, t.put(), notice)
+}
+
+func (s *Store) move(ctx context.Context, e Entry, t *Ticket, writes ...clientv3.Op) error {
+	moved := clientv3.OpTxn(t.exists(), nil, nil)
 	resp, _, err := s.commit(ctx, s.conn.Writes, func(txn clientv3.Txn) clientv3.Txn {
-		return txn.If(e.exists()...).Then(put).Else(moved)
+		return txn.If(e.exists()...).Then(writes...).Else(moved)
 	})
 	if err != nil {
 		return err

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/locker/locker"
+	"github.com/locker/locker/internal/backend"
 )
 
 var (
@@ -73,7 +74,8 @@ func (s *Store) ExtendShared(lease locker.Lease) Call {
 // a late copy cannot know. Otherwise it changes nothing, and replies Held with the remaining time.
 func (s *Store) Transfer(from locker.Lease, to locker.Request, knownEnd Time) Call {
 	token := strconv.FormatUint(from.Token, 10)
-	c := s.call(transferScript, to.Key, to.ID, from.ID, token, micros(to.TTL), to.Holder, knownEnd.String())
+	revokes := strconv.FormatBool(backend.Revokes(from))
+	c := s.call(transferScript, to.Key, to.ID, from.ID, token, micros(to.TTL), to.Holder, knownEnd.String(), revokes)
 	c = c.Declare(from.ID)
 	c.NeedsReplicas = true
 	c.Priority = Release

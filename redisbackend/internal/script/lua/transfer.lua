@@ -1,5 +1,5 @@
 -- See Store.Transfer.
-return serve(function(from, token, ttl, label, known_end)
+return serve(function(from, token, ttl, label, known_end, revokes)
   local lock = load()
 
   local same_grant = lock.held and lock.token == tonumber(token)
@@ -12,7 +12,12 @@ return serve(function(from, token, ttl, label, known_end)
   ignore_maxmemory()
   -- This write comes first because it fails during a migration, and scripts do not roll back.
   redis.call('SET', tombstone(from), 'lost', 'PX', millis(LATE_TOMBSTONE_TTL))
-  lock.ends = now + ttl
+  if revokes == 'true' then
+    publish('lost', from .. ' ' .. lock.channel)
+    lock.ends = math.max(lock.ends, now + ttl)
+  else
+    lock.ends = now + ttl
+  end
   lock.id = me
   lock.channel = channel
   lock.label = label

@@ -1,0 +1,110 @@
+package command
+
+import (
+	"context"
+	"errors"
+	"time"
+
+	"github.com/locker/locker"
+	lockerbackend "github.com/locker/locker/internal/backend"
+	"github.com/locker/locker/internal/pace"
+	"github.com/locker/locker/internal/ticket"
+)
+
+const (
+	// outageWait is how long a revocation retries an outage.
+	outageWait = 15 * time.Second
+	// revokePoll is the pause between its looks at the lock.
+	revokePoll = 200 * time.Millisecond
+	// revokedTTL is the least that the lease of a revocation lasts.
+	revokedTTL = time.Second
+)
+
+// A finder returns the current holder of one grant, or ErrLost if that grant has ended.
+type finder func(context.Context) (locker.Holding, error)
+
+// revoke ends a grant, and lets no other holder start beside its work. It waits for up to limit until
+// the key is free. It returns ErrLost if the grant had ended before. The backend must be a Transferer.
+func revoke(ctx context.Context, l locker.Locker, find finder, limit time.Duration) error {
+	r := revocation{locker: l, find: find}
+	began, replied := time.Now(), time.Now()
+	for ctx.Err() == nil {
+		err := r.advance(ctx)
+		switch {
+		case errors.Is(err, locker.ErrLost) && r.found:
+			return nil
+		case isOutage(err) && time.Since(replied) < outageWait:
+		case err != nil && !r.revoked:
+			return err
+		case r.revoked && (err != nil || time.Since(began) > limit):
+			printMessage("the lock is revoked, and the key frees itself within %s", shortDuration(time.Until(r.expires)))
+			return nil
+		default:
+			replied = time.Now()
+		}
+		pace.Sleep(ctx, revokePoll)
+	}
+	return ctx.Err()
+}
+
+// revocation is the progress of revoke.
+type revocation struct {
+	locker locker.Locker
+	find   finder
+
+	found   bool      // the grant has been seen
+	revoked bool      // its holder can no longer renew it
+	expires time.Time // of its lease, at the latest look
+}
+
+// advance looks at the grant, and takes it from its holder if it still has one. It returns ErrLost
+// once the grant has ended.
+//
+// The lease is transferred and not broken, so the key stays locked until it would have expired. The
+// holder's process can free it sooner; see freeRevoked.
+func (r *revocation) advance(ctx context.Context) error {
+	ctx, cancel := context.WithTimeout(ctx, serverTimeout)
+	defer cancel()
+	held, err := r.find(ctx)
+	if err != nil {
+		return err
+	}
+	id := ticket.ID(held.ID)
+	r.found = true
+	r.expires = time.Now().Add(held.Remaining)
+	r.revoked = id.IsRevoked()
+	if r.revoked {
+		return nil
+	}
+
+	from := locker.Lease{Key: held.Key, ID: held.ID, Token: held.Token}
+	if !id.IsDetached() {
+		from.State = lockerbackend.Revocation{}
+	}
+	to := locker.Request{Key: held.Key, ID: string(id.NextRevoked()), Holder: held.Holder, TTL: revokedTTL, NoWait: true, NoExtend: true}
+	transferer, _ := locker.As[locker.Transferer](r.locker)
+	lease, err := transferer.Transfer(ctx, from, to)
+	switch {
+	case errors.Is(err, locker.ErrLost): // a step may have begun or ended, which the next look shows
+		return nil
+	case err == nil && id.IsDetached(): // no work runs under it
+		err = r.locker.Release(ctx, lease)
+		if err == nil {
+			err = locker.ErrLost
+		}
+	}
+	return err
+}
+
+// freeRevoked frees the keys that revoke has kept locked for this run, whose child has exited. It
+// ignores errors, because those keys also expire.
+func (j *job) freeRevoked(ctx context.Context, client *locker.Client) {
+	ctx, cancel := context.WithTimeout(ctx, serverTimeout)
+	defer cancel()
+	for _, lock := range j.locks {
+		held, err := client.Inspect(ctx, lock.Key())
+		if err == nil && ticket.ID(held.ID).IsRevoked() {
+			_ = client.Break(ctx, lock.Key(), lock.Token())
+		}
+	}
+}

@@ -7,6 +7,9 @@ var outdated = map[*release]map[string]string{
 		"locker.TestNoWaitIgnoresAnEarlierScan":       doubtedInspector,
 		"locker.TestPermitGrantedDuringAnOfferIsKept": doubtedInspector,
 	},
+	release4: {
+		"job.TestSkipAtABoundaryWarns": "that warning comes with the next run, once the skip is known to have cost one",
+	},
 }
 
 const doubtedInspector = "its Inspector has no InspectsFor, so the Client also tries the slots that it reports as held"

@@ -60,9 +60,23 @@ func (b *Backend) Inspect(ctx context.Context, key string) (holding locker.Holdi
 				v.session.PID, errors.ErrUnsupported)
 		}
 		holding = v.holding
+		if v.held {
+			holding.Waiters += b.localWaiters(key)
+		}
 		return nil
 	})
 	return holding, err
+}
+
+// localWaiters counts the requests that wait for a key in this Backend instead of at the server.
+func (b *Backend) localWaiters(key string) (n int) {
+	id := query.KeyOf(b.opts.Prefix, key).Lock
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	for _, g := range b.grants[id] {
+		n += g.waiters
+	}
+	return n
 }
 
 // InspectsFor implements [locker.BatchInspector].

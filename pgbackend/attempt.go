@@ -23,7 +23,40 @@ const (
 )
 
 // tryFirst makes a request's first attempt, which yields to waiters on the server.
-func (b *Backend) tryFirst(ctx context.Context, r *request) error { return b.try(ctx, r, false) }
+func (b *Backend) tryFirst(ctx context.Context, r *request) error {
+	if !r.NoWait {
+		if err := b.awaitUnrenewedWriter(ctx, r); err != nil {
+			return err
+		}
+	}
+	return b.try(ctx, r, false)
+}
+
+// awaitUnrenewedWriter waits until an exclusive NoExtend lease of this Backend gives up the key.
+//
+// A Client queues its callers behind a lock that it renews, but passes them on behind such a lease,
+// because it might miss a revocation. The Backend sees the lease end, so they need none of the few
+// waiters' sessions. Behind readers a writer does need one, to stop the readers of other processes.
+func (b *Backend) awaitUnrenewedWriter(ctx context.Context, r *request) error {
+	b.mu.Lock()
+	rival := b.rival(r)
+	held := rival != nil && rival.state.hasKey()
+	byUnrenewedWriter := held && rival.request.NoExtend && !rival.request.Shared
+	if !byUnrenewedWriter {
+		b.mu.Unlock()
+		return nil
+	}
+	r.err = r.held()
+	changed := rival.changes()
+	rival.waiters++
+	b.mu.Unlock()
+
+	err := await(ctx, changed)
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	rival.waiters--
+	return err
+}
 
 // try makes one attempt on a shared session, without waiting on the server. A shared session holds
 // many locks, of readers or writers. If queued is true, the request has waited its turn, and does

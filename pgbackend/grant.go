@@ -71,6 +71,7 @@ type grant struct {
 	start   clock.Reading // read before sending a statement that restarted the idle timeout
 	expiry  *time.Timer   // nil unless it was held
 	changed chan struct{} // closed by the next setState; nil if nobody waits for that
+	waiters int           // the requests that wait for it in awaitUnrenewedWriter
 	result  error         // what Release returns, once ended
 }
 

@@ -367,3 +367,42 @@ func TestWaitWithoutConnection(t *testing.T) {
 		release(t, l, lease)
 	}
 }
+
+// Waiters' sessions are few, so requests for many such keys would miss their deadlines in taking turns.
+func TestWaitBehindOwnUnrenewedLock(t *testing.T) {
+	t.Parallel()
+	operator := open(t, shared(t))
+	var waited atomic.Bool
+	b := tap(t, shared(t), func(_ *tapped, p []byte) ([]byte, error) {
+		if bytes.Contains(p, []byte("EXECUTE locker_wait")) {
+			waited.Store(true)
+		}
+		return p, nil
+	})
+	for key, end := range map[string]func(locker.Lease){
+		"released": func(lease locker.Lease) { release(t, b, lease) },
+		"broken": func(lease locker.Lease) {
+			servertest.Must(t, operator.Break(t.Context(), locker.Holding{Key: lease.Key, Token: lease.Token}))
+		},
+	} {
+		for _, reader := range []bool{false, true} {
+			first, next := request(key), request(key)
+			first.NoExtend, next.Shared = true, reader
+			lease := acquire(t, b, first)
+			waiting := wait(t.Context(), b, next)
+			eventually(t, "Inspect counts the waiter", func() bool { return waiters(t, b, key) == 1 })
+			wantHeld(t, b, key)
+			if waited.Load() {
+				t.Errorf("%s, reader %t: the request waits at the server", key, reader)
+			}
+			end(lease)
+			release(t, b, granted(t, waiting))
+			waited.Store(false) // a terminated session can keep the key for a moment
+		}
+	}
+
+	brief := withTTL(request("expired"), 200*time.Millisecond)
+	brief.NoExtend = true
+	acquire(t, b, brief)
+	granted(t, wait(t.Context(), b, request("expired")))
+}

@@ -49,6 +49,24 @@ func TestPreparedStatements(t *testing.T) {
 		}
 	})
 
+	// The policy needs a sequential scan. It rejects a write that would be compiled for that.
+	t.Run("are not compiled", func(t *testing.T) {
+		acquire(t, open(t, d.url+"&table=secured", locker.Config{}), "other")
+		d.exec(t, `CREATE ROLE app LOGIN; ALTER ROLE app SET jit = on;
+			CREATE TABLE members AS SELECT 'app' AS member; GRANT ALL ON secured, members TO app;
+			ALTER TABLE secured ENABLE ROW LEVEL SECURITY;
+			CREATE POLICY listed ON secured USING (EXISTS (SELECT FROM members WHERE member = current_user))
+				WITH CHECK (current_setting('enable_seqscan') = 'on' OR current_setting('jit') = 'off')`)
+		b := open(t, d.url+"&table=secured&user=app", locker.Config{})
+		cycle(t, b)
+		if inSession(t, b, countPrepared) == "0" {
+			t.Error("no statement is prepared")
+		}
+		if jit := inSession(t, b, "SHOW jit"); jit != "on" {
+			t.Errorf("the session is left with jit = %s", jit)
+		}
+	})
+
 	for name, change := range map[string]string{
 		"survive a lost session": "DEALLOCATE ALL",
 		"survive a migration":    "ALTER TABLE changed ALTER request_id TYPE varchar(99)",

@@ -31,7 +31,12 @@ const usesBeforePrepare = 5
 
 // useIndex precedes a prepared statement in its transaction. The server keeps the plan, and one that was
 // made for an empty table would go on scanning it after it has grown.
-const useIndex = "SELECT set_config('enable_seqscan', 'off', true)"
+//
+// A row-level policy or a trigger may still have to scan another table. That scan then gets a cost so
+// high that the server would compile the statement for every run, so JIT is turned off too, if the
+// server has that setting.
+const useIndex = `SELECT set_config('enable_seqscan', 'off', true),
+	CASE current_setting('jit', true) WHEN 'on' THEN set_config('jit', 'off', true) END`
 
 var errPooler = errors.New("the connection leads to a pooler")
 

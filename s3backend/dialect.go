@@ -20,7 +20,7 @@ type dialect struct {
 }
 
 // checksum is the integrity check of a write. A bucket with Object Lock demands one, and several
-// compatible servers reject the SDK's default.
+// compatible servers reject the SDK's default. The probe object stores these numbers.
 type checksum int
 
 const (

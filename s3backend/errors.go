@@ -35,7 +35,6 @@ func (s *store) explain(err error) error {
 		return err
 	}
 	code, status := errorCode(err), reply.HTTPStatusCode()
-	_, throttled := retry.DefaultThrottleErrorCodes[code]
 	switch {
 	case status == http.StatusPreconditionFailed, code == "NoSuchKey":
 		return casbackend.ErrConflict
@@ -45,7 +44,7 @@ func (s *store) explain(err error) error {
 		return fmt.Errorf("the server does not support conditional requests: %w", err)
 	case status < 300 || status >= 500: // a reply of 200 fails if its body is cut off
 		return transient{unavailable(err)}
-	case throttled, status == http.StatusTooManyRequests, status == http.StatusRequestTimeout,
+	case isThrottled(err), status == http.StatusRequestTimeout,
 		code == "RequestTimeout", code == "KMS.ThrottlingException":
 		return transient{refusal{unavailable(err)}}
 	case hasExpiredCredentials(err), code == "RequestTimeTooSkewed": // the SDK corrects its clock
@@ -90,6 +89,11 @@ func httpStatus(err error) int {
 
 func hasExpiredCredentials(err error) bool {
 	return httpStatus(err) == http.StatusUnauthorized || slices.Contains(expiredCodes, errorCode(err))
+}
+
+func isThrottled(err error) bool {
+	_, throttled := retry.DefaultThrottleErrorCodes[errorCode(err)]
+	return throttled || httpStatus(err) == http.StatusTooManyRequests
 }
 
 func isDenied(err error) bool { return errorCode(err) == "AccessDenied" }

@@ -3,6 +3,8 @@ package s3backend
 import (
 	"context"
 	"errors"
+	"fmt"
+	"math/rand/v2"
 	"time"
 
 	"github.com/locker/locker"
@@ -11,6 +13,10 @@ import (
 
 // This file tests a server's conditional requests on an object of their own, before any lock depends
 // on them. Some servers ignore the conditions, and some reject correct ones.
+//
+// All clients of a prefix share that object, and some servers let it change only once a second. So the
+// write that must succeed comes last, and stores a proof of what has passed. A client that this write
+// keeps from testing the server uses the proof instead.
 
 const (
 	probeName    = "probe"
@@ -18,6 +24,10 @@ const (
 	staleETag    = `"00000000000000000000000000000000"`
 	// bareETagNote is the holder in a probe object that was written with a bare ETag.
 	bareETagNote = "bare ETag"
+
+	writeInterval = time.Second      // how long a server may throttle an object after a write
+	probeRounds   = 3                // throttling that outlasts these is an outage
+	maxProofAge   = 10 * time.Second // the server or the bucket may have changed since an older proof
 )
 
 // verdict is the error for a server that cannot keep locks.
@@ -73,9 +83,55 @@ func (s *store) verified(ctx context.Context) (dialect, error) {
 	return d, nil
 }
 
-// probe returns the first dialect in which the conditions work. Seen is a recent version of the probe
-// object, or empty.
+// probe returns a dialect in which the conditions work. Seen is a recent version of the probe object,
+// or empty.
 func (s *store) probe(ctx context.Context, seen casbackend.Version) (dialect, error) {
+	for round := 1; ; round++ {
+		d, err := s.findDialect(ctx, seen)
+		if !isThrottled(err) && !errors.Is(err, errBusy) {
+			return d, err
+		}
+		e, readErr := s.readProbe(ctx)
+		if readErr != nil {
+			return d, readErr
+		}
+		if proven, ok := s.provenDialect(e); ok {
+			return proven, nil
+		}
+		if round == probeRounds {
+			return d, err
+		}
+		jitter := rand.N(writeInterval / 4)
+		pause := time.NewTimer(writeInterval + jitter)
+		select {
+		case <-pause.C:
+		case <-ctx.Done():
+			return d, fmt.Errorf("%w: %w", ctx.Err(), err)
+		}
+		seen = e.Version
+	}
+}
+
+// proof returns the ID in a probe object whose writer has seen every test pass.
+func proof(c checksum, withDelete bool) string {
+	return fmt.Sprintf("passed checksum=%d delete=%t", c, withDelete)
+}
+
+// provenDialect returns the dialect in which another client has just run the tests that s needs.
+func (s *store) provenDialect(e casbackend.Entry) (dialect, bool) {
+	if e.Now.Sub(e.Written) > maxProofAge {
+		return dialect{}, false
+	}
+	for _, c := range checksums(s.client) {
+		if e.ID == proof(c, true) || e.ID == proof(c, s.cleanup) {
+			return dialect{checksum: c, bareETag: e.Holder == bareETagNote}, true
+		}
+	}
+	return dialect{}, false
+}
+
+// findDialect returns the first dialect that passes the tests.
+func (s *store) findDialect(ctx context.Context, seen casbackend.Version) (dialect, error) {
 	var first error
 	for _, checksum := range checksums(s.client) {
 		d, err := s.probeWith(ctx, dialect{checksum: checksum}, seen)
@@ -90,27 +146,29 @@ func (s *store) probe(ctx context.Context, seen casbackend.Version) (dialect, er
 }
 
 func (s *store) probeWith(ctx context.Context, d dialect, seen casbackend.Version) (dialect, error) {
-	created, err := s.writeProbe(ctx, d, "")
+	created, err := s.writeProbe(ctx, d, "", "")
 	if err == nil { // this is the prefix's first client
 		seen = created
-		_, err = s.writeProbe(ctx, d, "")
+		_, err = s.writeProbe(ctx, d, "", "")
 	}
 	if err := wantConflict(err, errIgnoresCreate); err != nil {
 		return d, err
 	}
-	if d, err = s.findETagForm(ctx, d, seen); err != nil {
-		return d, err
-	}
-	_, err = s.writeProbe(ctx, d, staleETag)
-	if err := wantConflict(err, errIgnoresUpdate); err != nil || !s.cleanup {
-		return d, err
-	}
-	err = s.limiter.Repeat(ctx, func(ctx context.Context) error { return s.remove(ctx, d, s.dir+probeName, staleETag) })
-	return d, wantConflict(err, errIgnoresDelete)
+	return s.findETagForm(ctx, d, seen)
 }
 
-// findETagForm proves that a correct conditional write succeeds. All clients of a prefix share the probe
-// object, so a write can lose a race. The winner's write is then the proof, and notes the form it used.
+// testStaleETag proves that requests with a stale ETag fail.
+func (s *store) testStaleETag(ctx context.Context, d dialect) error {
+	_, err := s.writeProbe(ctx, d, staleETag, "")
+	if err := wantConflict(err, errIgnoresUpdate); err != nil || !s.cleanup {
+		return err
+	}
+	err = s.limiter.Repeat(ctx, func(ctx context.Context) error { return s.remove(ctx, d, s.dir+probeName, staleETag) })
+	return wantConflict(err, errIgnoresDelete)
+}
+
+// findETagForm finds the form in which a stale ETag fails and a correct one succeeds. The correct write
+// can lose a race. The winner's write then stands in for it, and notes the form it used.
 func (s *store) findETagForm(ctx context.Context, d dialect, seen casbackend.Version) (dialect, error) {
 	if seen == "" {
 		e, err := s.readProbe(ctx)
@@ -121,7 +179,10 @@ func (s *store) findETagForm(ctx context.Context, d dialect, seen casbackend.Ver
 	}
 	for _, bare := range []bool{false, true} {
 		d.bareETag = bare
-		_, err := s.writeProbe(ctx, d, seen)
+		if err := s.testStaleETag(ctx, d); err != nil {
+			return d, err
+		}
+		_, err := s.writeProbe(ctx, d, seen, proof(d.checksum, s.cleanup))
 		if err == nil {
 			return d, nil
 		}
@@ -134,8 +195,13 @@ func (s *store) findETagForm(ctx context.Context, d dialect, seen casbackend.Ver
 			return d, readErr
 		case e.Version != seen:
 			d.bareETag = e.Holder == bareETagNote
+			if d.bareETag != bare {
+				return d, s.testStaleETag(ctx, d)
+			}
 			return d, nil
 		case !lost:
+			return d, err
+		case bare && errors.Is(err, errBusy): // no form is left, but this is no verdict
 			return d, err
 		}
 	}
@@ -147,8 +213,10 @@ func (s *store) readProbe(ctx context.Context) (casbackend.Entry, error) {
 }
 
 // writeProbe repeats a write that fails for the moment. A conflict with its own first try does no harm.
-func (s *store) writeProbe(ctx context.Context, d dialect, old casbackend.Version) (version casbackend.Version, err error) {
-	var o object
+func (s *store) writeProbe(
+	ctx context.Context, d dialect, old casbackend.Version, id string,
+) (version casbackend.Version, err error) {
+	o := object{ID: id}
 	if d.bareETag {
 		o.Holder = bareETagNote
 	}

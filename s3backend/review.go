@@ -144,9 +144,10 @@ func (s *store) reviewVersioning(ctx context.Context) (locker.Finding, error) {
 	name := s.dir + probeName
 	e, err := s.readProbe(ctx)
 	if err == nil {
-		_, err = s.writeProbe(ctx, *s.dialect.Load(), e.Version)
+		_, err = s.writeProbe(ctx, *s.dialect.Load(), e.Version, "")
 	}
-	if err != nil && !errors.Is(err, casbackend.ErrConflict) {
+	justWritten := errors.Is(err, casbackend.ErrConflict) || isThrottled(err)
+	if err != nil && !justWritten {
 		return finding, err
 	}
 	out, err := sendRead(ctx, s, func(ctx context.Context) (*s3.HeadObjectOutput, error) {

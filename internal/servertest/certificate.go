@@ -10,6 +10,7 @@ import (
 	"math/big"
 	"net"
 	"os"
+	"testing"
 	"time"
 )
 
@@ -51,6 +52,15 @@ func newCertificate() (certificate, error) {
 	}
 	c.pool.AppendCertsFromPEM(c.cert)
 	return c, nil
+}
+
+// Certificate returns a new self-signed certificate for 127.0.0.1 and its key, in PEM form. It can
+// serve as a server's, a client's and an authority's.
+func Certificate(tb testing.TB) (cert, key []byte) {
+	tb.Helper()
+	c, err := newCertificate()
+	Must(tb, err)
+	return c.cert, c.key
 }
 
 // certificateIf returns a new certificate if wanted is true, and otherwise nil.

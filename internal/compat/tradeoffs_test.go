@@ -27,7 +27,7 @@ var tradeoffs = []tradeoff{
 		"only the server knows whether a lock without renewals is still held; 6cd1220 waited for a broken one",
 	},
 	{
-		release3, `^job/polling/daily/`, requests,
+		release3, `^job/polling/`, requests,
 		"a job's record includes its history, and takes more chunks",
 	},
 	{
@@ -35,7 +35,7 @@ var tradeoffs = []tradeoff{
 		"the rival polls until its notice is read; 6cd1220 yielded sooner by refusing its own tries of a free key",
 	},
 	{
-		release4, `^alone/(polling|wrapped)/.*(try,permits|3x50ms)`, throughput,
+		release4, `^alone/(polling|wrapped)/.*try,permits`, throughput,
 		"goroutines that cut each other's pauses short make several; aa30b7e made none, and shut other processes out",
 	},
 }

@@ -162,7 +162,7 @@ const maxRollbacks = 10
 // reach the new primary. The application's pool cannot be emptied, so there it is repeated once for each
 // connection that may have failed in the same way.
 //
-// The server ends a lock wait in less than half of the time that a call may take, so send is also
+// The server ends a lock wait in about half of the time that a call may take, so send is also
 // repeated once after that. A batch is not, because it would block its other rows again.
 func run[T any](ctx context.Context, p *pool, priority priority, send func(session) (T, error)) (T, error) {
 	rollbacksLeft := maxRollbacks

@@ -51,7 +51,7 @@ func open(ctx context.Context, cfg locker.Config) (locker.Locker, error) {
 	config.DialFunc = cfg.Dial
 	config.Logger = &driver.NopLogger{}
 	config.InterpolateParams = true // one round trip per statement
-	wait := strconv.Itoa(int(opener.LockWait.Seconds()))
+	wait := strconv.Itoa(int(opener.LockWait.Round(time.Second).Seconds()))
 	config.Params = map[string]string{"autocommit": "1", "lock_wait_timeout": wait, "innodb_lock_wait_timeout": wait}
 	connector, err := driver.NewConnector(config)
 	if err != nil {

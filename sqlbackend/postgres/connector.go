@@ -141,7 +141,7 @@ func (c *connector) setUp(ctx context.Context, conn *pgx.Conn) error {
 	err := c.probe(ctx, conn)
 	limitSession := c.limitLockWait && c.direct.Load() // behind a pooler, pooledConn limits each statement
 	if err == nil && limitSession {
-		_, err = conn.Exec(ctx, "SET lock_timeout = '"+opener.LockWait.String()+"'")
+		_, err = conn.Exec(ctx, "SET lock_timeout = "+lockWaitMillis)
 	}
 	if err != nil {
 		_ = conn.Close(ctx) // err says more

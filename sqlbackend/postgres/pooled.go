@@ -5,6 +5,7 @@ import (
 	"database/sql/driver"
 	"io"
 	"regexp"
+	"strconv"
 
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/stdlib"
@@ -16,7 +17,10 @@ import (
 // lock_timeout for each statement, in the same transaction and round trip.
 type pooledConn struct{ *stdlib.Conn }
 
-var limitLockWait = "SELECT set_config('lock_timeout', '" + opener.LockWait.String() + "', true)"
+var (
+	lockWaitMillis = strconv.FormatInt(opener.LockWait.Milliseconds(), 10)
+	limitLockWait  = "SELECT set_config('lock_timeout', '" + lockWaitMillis + "', true)"
+)
 
 var leadingComment = regexp.MustCompile(`^/\*.*?\*/ `)
 

@@ -13,6 +13,7 @@ import (
 	"unicode"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"google.golang.org/grpc/metadata"
 
@@ -221,6 +222,10 @@ func (b *Backend) result(ctx context.Context, op, key string, err error) error {
 
 // wrap turns err into the error of an exported function.
 func wrap(ctx context.Context, op, key string, err error) error {
+	// A full database is an outage. It is marked only here, so that rpc.Retry does not repeat the write.
+	if errors.Is(err, rpctypes.ErrNoSpace) {
+		err = backend.Unavailable(err)
+	}
 	err = backend.Wrap(name, op, key, err)
 	if failure, ok := errors.AsType[*locker.Error](err); ok {
 		failure.Err = backend.Interrupted(ctx, rpc.Explain(failure.Err))

@@ -116,10 +116,15 @@ func TestFullDatabase(t *testing.T) {
 	eventually(t, "the database is full", func() bool {
 		return errOf(f.admin.Put(t.Context(), "big", strings.Repeat("x", 100_000))) != nil
 	})
-	wantPermanent(t, openError(t, f.url()), "alarm disarm")
+	wantOutage := func(err error) {
+		t.Helper()
+		wantIs(t, err, locker.ErrUnavailable)
+		wantMessage(t, err, "alarm disarm")
+	}
+	wantOutage(openError(t, f.url()))
 	for _, refused := range []bool{false, true} { // with an idle lease, then without
 		err := errOf(b.Acquire(t.Context(), request("k")))
-		if wantPermanent(t, err, "alarm disarm"); errors.Is(err, locker.ErrRefused) != refused {
+		if wantOutage(err); errors.Is(err, locker.ErrRefused) != refused {
 			t.Errorf("%v: want ErrRefused = %t", err, refused)
 		}
 	}

@@ -38,8 +38,17 @@ var redialBackoff = backoff.Config{
 }
 
 func init() {
-	locker.Register("etcd", open)
+	locker.Register("etcd", openPlain)
 	locker.Register("etcds", open)
+}
+
+// openPlain is open for a URL without TLS. Only here can the lack of TLS explain a closed connection.
+func openPlain(ctx context.Context, cfg locker.Config) (locker.Locker, error) {
+	l, err := open(ctx, cfg)
+	if failure, ok := errors.AsType[*locker.Error](err); ok && rpc.ClosedByServer(err) {
+		failure.Err = fmt.Errorf("%w (use etcds:// for a server with TLS)", failure.Err)
+	}
+	return l, err
 }
 
 // open returns a Backend that owns its client.
@@ -119,7 +128,7 @@ func clientConfig(cfg locker.Config) (config clientv3.Config, err error) {
 	case config.Username == "" && hasPassword:
 		err = errors.New("the URL has a password without a user; use etcd://user:password@host")
 	case cfg.URL.Scheme == "etcds":
-		config.TLS, err = secure.Config()
+		err = useTLS(&config, secure)
 	case secure != urlparam.TLS{}:
 		err = errors.New("TLS parameters require the scheme etcds://")
 	}
@@ -133,6 +142,7 @@ func dialOptions(cfg locker.Config, timeout time.Duration) []grpc.DialOption {
 			defer cancel()
 			return cfg.Dial(ctx, "tcp", addr)
 		}),
+		grpc.WithIdleTimeout(0), // by default gRPC disconnects after 30 minutes, and a new connection may be refused
 		grpc.WithStaticStreamWindowSize(windowSize),
 		grpc.WithStaticConnWindowSize(windowSize),
 		grpc.WithConnectParams(grpc.ConnectParams{

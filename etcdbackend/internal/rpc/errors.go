@@ -85,8 +85,10 @@ var hints = []struct{ fragment, advice string }{
 	{"failed to verify certificate", "check the host name and URL parameters ca and server_name"},
 	{"certificate required", "the server requires a client certificate (URL parameters cert and key)"},
 	{"bad certificate", "the server requires a valid client certificate (URL parameters cert and key)"},
+	{"tls: expired certificate", "the client certificate has expired; renew the files of URL parameters cert and key"},
+	{"tls: unknown certificate", "the server does not trust the client certificate (URL parameters cert and key)"},
 	{"authentication handshake failed", "TLS handshake failed; check host and port, or use etcd:// for a server without TLS"},
-	{"error reading server preface", "no gRPC greeting; check host and port, or use etcds:// for a server with TLS"},
+	{"error reading server preface", "no gRPC greeting: " + closedByServer},
 	{"Error while dialing", "cannot connect; check hosts and ports"},
 	// With TLS 1.3 the server rejects a client after the handshake, and its alert can get lost.
 	{"failed to write", closedByServer},
@@ -97,7 +99,10 @@ var hints = []struct{ fragment, advice string }{
 }
 
 const closedByServer = "the server closed the connection; if this persists, check hosts and ports, " +
-	"and whether it requires etcds:// or a client certificate (URL parameters cert and key)"
+	"and whether it requires TLS or a valid client certificate (URL parameters cert and key)"
+
+// ClosedByServer reports whether [Explain] has put err down to a connection that the server closed.
+func ClosedByServer(err error) bool { return strings.Contains(err.Error(), closedByServer) }
 
 // Explain adds advice to a non-nil error, if there is any.
 func Explain(err error) error {

@@ -10,8 +10,6 @@ import (
 	"os"
 	"strings"
 	"time"
-
-	"github.com/locker/locker/internal/backend/urlparam"
 )
 
 // pingAfter is how long an HTTP/2 connection may be silent before a ping, and then before it is
@@ -30,7 +28,7 @@ type transport struct {
 
 type dialFunc = func(ctx context.Context, network, addr string) (net.Conn, error)
 
-func newTransport(dial dialFunc, files urlparam.TLS, tokenFile string) *transport {
+func newTransport(dial dialFunc, tlsConfig func() *tls.Config, tokenFile string) *transport {
 	if dial == nil {
 		dial = new(net.Dialer).DialContext
 	}
@@ -47,12 +45,12 @@ func newTransport(dial dialFunc, files urlparam.TLS, tokenFile string) *transpor
 	t := &http.Transport{
 		DialContext: dialTracked,
 		DialTLSContext: func(ctx context.Context, network, addr string) (net.Conn, error) {
-			return dialTLS(ctx, dialTracked, files, network, addr)
+			return dialTLS(ctx, dialTracked, tlsConfig(), network, addr)
 		},
 		ForceAttemptHTTP2:   true,
 		HTTP2:               &http.HTTP2Config{SendPingTimeout: pingAfter, PingTimeout: pingAfter},
 		MaxIdleConnsPerHost: 32,
-		IdleConnTimeout:     time.Minute,
+		IdleConnTimeout:     0, // none, because a new connection may be refused
 	}
 	return &transport{Transport: t, tokenFile: tokenFile, close: func() {
 		t.CloseIdleConnections()
@@ -60,11 +58,7 @@ func newTransport(dial dialFunc, files urlparam.TLS, tokenFile string) *transpor
 	}}
 }
 
-func dialTLS(ctx context.Context, dial dialFunc, files urlparam.TLS, network, addr string) (net.Conn, error) {
-	config, err := files.Config()
-	if err != nil {
-		return nil, err
-	}
+func dialTLS(ctx context.Context, dial dialFunc, config *tls.Config, network, addr string) (net.Conn, error) {
 	host, _, _ := net.SplitHostPort(addr)
 	config.ServerName, config.NextProtos = cmp.Or(config.ServerName, host), []string{"h2", "http/1.1"}
 	ctx, cancel := context.WithTimeout(ctx, connectTimeout)

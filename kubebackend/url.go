@@ -56,14 +56,15 @@ func openURL(ctx context.Context, cfg locker.Config) (locker.Locker, error) {
 			return nil, fmt.Errorf("%w (in a pod, check automountServiceAccountToken)", err)
 		}
 	}
-	if _, err := tls.Config(); err != nil {
+	tlsConfig, err := tls.Reloader()
+	if err != nil {
 		return nil, err
 	}
 	if opts.Namespace == "" && tokenFile != "" {
 		name, _ := os.ReadFile(filepath.Join(filepath.Dir(tokenFile), "namespace")) // New reports a missing namespace
 		opts.Namespace = strings.TrimSpace(string(name))
 	}
-	t := newTransport(cfg.Dial, tls, tokenFile)
+	t := newTransport(cfg.Dial, tlsConfig, tokenFile)
 	client := &http.Client{
 		Transport:     t,
 		CheckRedirect: func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse },

@@ -18,6 +18,7 @@ import (
 	"time"
 
 	"github.com/locker/locker"
+	"github.com/locker/locker/internal/servertest"
 	"github.com/locker/locker/kubebackend"
 )
 
@@ -86,8 +87,11 @@ func TestInPod(t *testing.T) {
 	if _, err := locker.Open(t.Context(), "kubernetes://other?server="+server.URL); err == nil || errors.Is(err, locker.ErrUnavailable) {
 		t.Errorf("Open with an untrusted certificate = %v, want an error that is not an outage", err)
 	}
-	writeFile(t, ca, "")
-	if _, err := b.Inspect(t.Context(), "key"); err == nil || !strings.Contains(err.Error(), "no PEM certificate") {
+	writeFile(t, ca, "") // as while it is being replaced
+	expect(b, "own", "Bearer second")
+	otherCA, _ := servertest.Certificate(t)
+	writeFile(t, ca, string(otherCA))
+	if _, err := b.Inspect(t.Context(), "key"); err == nil || !strings.Contains(err.Error(), "unknown authority") {
 		t.Errorf("Inspect after ca.crt changed = %v, want the new file to be read", err)
 	}
 }

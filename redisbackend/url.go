@@ -190,7 +190,7 @@ func (t *target) setDialer(dial transport.DialFunc) error {
 		t.redis.Dialer = dial
 		return nil
 	}
-	config, err := t.tls.Config()
+	config, err := t.tls.Reloader()
 	if err != nil {
 		return err
 	}

@@ -33,6 +33,8 @@ func startEtcd(t *testing.T, useTLS bool) *deployment {
 		endpoint:    cluster.Members[0].Addr,
 		failing:     startLeaderless(t, cluster.Members[0]),
 		urlTimesOut: true,
+
+		outlastsRefusal: true,
 	}
 	if useTLS {
 		var file string

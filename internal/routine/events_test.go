@@ -4,6 +4,7 @@ import (
 	"time"
 
 	"github.com/locker/locker"
+	"github.com/locker/locker/internal/servertest"
 )
 
 // An event is something that happens every day to a healthy deployment.
@@ -19,6 +20,7 @@ type event struct {
 	thorough   bool // the costly calls meet it too
 	slow       bool // it takes a timeout to notice
 	tlsMatters bool // TLS changes how a client notices it
+	interrupts bool // no server replies for a while; see playInterruption
 }
 
 // An action causes an event. It is played before each call, unless it can be played only once.
@@ -29,6 +31,9 @@ type action struct {
 
 // restartTime is how long a restarting endpoint refuses connections.
 const restartTime = 300 * time.Millisecond
+
+// pauseTime is how long a paused server reads no requests.
+const pauseTime = 9 * time.Second
 
 var events = []event{{
 	name:       "server-closes-idle-connections",
@@ -47,6 +52,32 @@ var events = []event{{
 	on: func(s subject) action {
 		timesOut := s.own && s.ownTimesOut || !s.own && s.urlTimesOut
 		return onceIf(timesOut, func(s *scene) { s.net.afflict(anyAddress, dropAll) })
+	},
+}, {
+	name: "nat-drops-pipeline-connections",
+	slow: true,
+	on: func(s subject) action {
+		return onceIf(s.own && s.ownPipelines, func(s *scene) {
+			servertest.Must(s.t, s.app.fillPipelines())
+			s.net.afflict(anyAddress, dropAll)
+			servertest.Must(s.t, s.app.sendPipeline())
+		})
+	},
+}, {
+	name:       "server-pauses",
+	slow:       true,
+	interrupts: true,
+	on: func(s subject) action {
+		return onceIf(s.outlastsPause, func(s *scene) { s.net.pause(pauseTime) })
+	},
+}, {
+	name:       "server-refuses-connections-briefly",
+	interrupts: true,
+	on: func(s subject) action {
+		return onceIf(s.outlastsRefusal, func(s *scene) {
+			time.AfterFunc(restartTime, s.net.route(anyAddress, nowhere))
+			s.net.hangUp(anyAddress)
+		})
 	},
 }, {
 	name:       "one-request-is-reset",

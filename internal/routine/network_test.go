@@ -43,6 +43,7 @@ type network struct {
 	routes map[string]string // where an address leads, if not to itself
 	frozen string            // the address at which new connections get dropAll
 	next   fault             // of the next request on any connection
+	resume time.Time         // requests are held back until then
 }
 
 // link joins a connection from the client to one to the server.
@@ -71,7 +72,7 @@ func newNetwork(t *testing.T, d *deployment) *network {
 
 func (n *network) dial(ctx context.Context, _, addr string) (net.Conn, error) {
 	n.mu.Lock()
-	target := cmp.Or(n.routes[addr], addr)
+	target := cmp.Or(n.routes[anyAddress], n.routes[addr], addr)
 	n.mu.Unlock()
 	refused := &net.OpError{Op: "dial", Net: "tcp", Err: syscall.ECONNREFUSED}
 	if target == nowhere {
@@ -91,7 +92,7 @@ func (n *network) dial(ctx context.Context, _, addr string) (net.Conn, error) {
 	l := &link{addr: addr, client: far.(*net.TCPConn), server: server.(*net.TCPConn)}
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	if n.links[l] = noFault; addr == n.frozen {
+	if n.links[l] = noFault; addr == n.frozen || n.frozen == anyAddress {
 		n.links[l] = dropAll
 	}
 	n.pumps.Go(func() { n.pump(l, l.client, n.request) })
@@ -142,7 +143,10 @@ func (n *network) pump(l *link, from net.Conn, deliver func(*link, []byte)) {
 
 // request ignores write errors, as does reply, because a pump notices the closed connection.
 func (n *network) request(l *link, data []byte) {
-	time.Sleep(latency)
+	n.mu.Lock()
+	paused := time.Until(n.resume)
+	n.mu.Unlock()
+	time.Sleep(max(latency, paused))
 	switch n.faultOfRequest(l) {
 	case noFault, resetReply:
 		_, _ = l.server.Write(data)
@@ -210,6 +214,13 @@ func (n *network) afflictNext(f fault) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	n.next = f
+}
+
+// pause holds back all requests for d. They then arrive, even if their senders have given up.
+func (n *network) pause(d time.Duration) {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	n.resume = time.Now().Add(d)
 }
 
 // freeze makes addr accept connections and ignore all traffic.

@@ -9,11 +9,14 @@ import (
 	"net"
 	"net/url"
 	"strings"
+	"sync"
 	"sync/atomic"
 	"testing"
+	"time"
 
 	"github.com/redis/go-redis/v9"
 
+	"github.com/locker/locker"
 	"github.com/locker/locker/internal/servertest"
 	"github.com/locker/locker/internal/servertest/redistest"
 	"github.com/locker/locker/redisbackend"
@@ -44,7 +47,7 @@ type redisServers struct {
 func (r *redisServers) deployment(t *testing.T, rawURL string) *deployment {
 	t.Helper()
 	r.rotate(t)
-	d := &deployment{url: rawURL, urlTimesOut: true, ownTimesOut: true}
+	d := &deployment{url: rawURL, urlTimesOut: true, ownTimesOut: true, outlastsPause: true, outlastsRefusal: true}
 	d.rotate = action{play: func(s *scene) { r.rotate(s.t) }}
 	d.reload = action{once: true, play: func(s *scene) {
 		r.onEach(s.t, "config", "set", "maxmemory-policy", "volatile-lru")
@@ -123,7 +126,7 @@ func startFailing(t *testing.T, like *servertest.Server) string {
 func onPool(t *testing.T, client *redis.Client) (ownClient, error) {
 	t.Helper()
 	b, err := redisbackend.New(t.Context(), client, redisbackend.Options{})
-	return ownClient{Locker: b, fillPool: func() error {
+	app := ownClient{Locker: b, fillPool: func() error {
 		const idle = 6 // more than go-redis itself gets past
 		for range idle {
 			conn := client.Conn()
@@ -131,7 +134,39 @@ func onPool(t *testing.T, client *redis.Client) (ownClient, error) {
 			_ = conn.Ping(t.Context()).Err() // it may be stale already
 		}
 		return nil
-	}}, err
+	}}
+	app.fillPipelines = func() error { return fillPipelines(t.Context(), client) }
+	app.sendPipeline = func() error { return renewTwoKinds(t.Context(), b) }
+	return app, err
+}
+
+// fillPipelines runs pipelines that overlap, so that each takes a connection.
+func fillPipelines(ctx context.Context, client *redis.Client) error {
+	errs := make([]error, redis.DefaultPipelinePoolSize)
+	var running sync.WaitGroup
+	for i := range errs {
+		running.Go(func() {
+			pipe := client.Pipeline()
+			pipe.Do(ctx, "wait", 9, 200) // blocks for 200 ms, because there are fewer replicas
+			_, errs[i] = pipe.Exec(ctx)
+		})
+	}
+	running.Wait()
+	return errors.Join(errs...)
+}
+
+// renewTwoKinds renews a writer and a reader in one batch. They cannot share a script.
+func renewTwoKinds(ctx context.Context, b *redisbackend.Backend) error {
+	var leases []locker.Lease
+	for _, shared := range []bool{false, true} {
+		lease, err := b.Acquire(ctx, locker.Request{Key: rand.Text(), ID: rand.Text(), TTL: time.Minute, Shared: shared})
+		if err != nil {
+			return err
+		}
+		leases = append(leases, lease)
+	}
+	results := b.ExtendBatch(ctx, leases)
+	return errors.Join(results[0].Err, results[1].Err)
 }
 
 // rejectAsLoading answers each command of a request as a server does that is loading its data.
@@ -152,6 +187,7 @@ func startRedis(t *testing.T, useTLS bool) *deployment {
 	second := startLike(t, first, syncAtOnce, "0", "--replicaof", host, port)
 	r := &redisServers{members: []*servertest.Server{first, second}}
 	d := r.deployment(t, first.URL)
+	d.ownPipelines = true
 	d.onOwnClient = func(t *testing.T, dial dialFunc) (ownClient, error) {
 		t.Helper()
 		return onPool(t, r.client(t, first.Addr, dial))

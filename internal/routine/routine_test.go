@@ -60,6 +60,10 @@ type deployment struct {
 	urlTimesOut, ownTimesOut bool
 	// ownAwaitsAll means that the application's client itself cannot connect while an endpoint is silent.
 	ownAwaitsAll bool
+	// ownPipelines means that the application's client has a separate pool for pipelines.
+	ownPipelines bool
+	// Whether calls get through a pause of all servers, and a moment in which all refuse connections.
+	outlastsPause, outlastsRefusal bool
 
 	reject     func(request []byte) (reply []byte) // a transient error in the server's protocol
 	block      func(t *testing.T, key string)      // makes the record of a held lock unusable
@@ -73,6 +77,9 @@ type deployment struct {
 type ownClient struct {
 	locker.Locker
 	fillPool func() error // leaves several idle connections in the client's pool; may be nil
+
+	fillPipelines func() error // does the same for its pool for pipelines
+	sendPipeline  func() error // makes a call that the backend sends as a pipeline
 }
 
 // A subject is one way to use a deployment.
@@ -110,17 +117,21 @@ func eventsWithTLS() []event {
 	return slices.DeleteFunc(slices.Clone(events), func(e event) bool { return !e.tlsMatters })
 }
 
-// playAll plays the events that concern one client concurrently, and then those that concern all.
-func playAll(t *testing.T, d *deployment, events []event) {
+func (d *deployment) openRival(t *testing.T) {
 	t.Helper()
 	d.rivalNet = newNetwork(t, d)
 	l, err := locker.OpenLocker(t.Context(), d.url, locker.Config{Dial: d.rivalNet.dial})
 	servertest.Must(t, err)
-	defer l.Close()
+	t.Cleanup(func() { _ = l.Close() })
 	d.rival, err = locker.New(l)
 	servertest.Must(t, err)
-	defer d.rival.Close()
+	t.Cleanup(func() { _ = d.rival.Close() })
+}
 
+// playAll plays the events that concern one client concurrently, and then those that concern all.
+func playAll(t *testing.T, d *deployment, events []event) {
+	t.Helper()
+	d.openRival(t)
 	var concurrent sync.WaitGroup
 	var afterwards []func()
 	for _, e := range events {

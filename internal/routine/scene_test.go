@@ -45,6 +45,9 @@ func play(t *testing.T, subj subject, e event, a action) error {
 	leave := takeTurn()
 	defer leave()
 	s := newScene(t, subj)
+	if e.interrupts {
+		return s.playInterruption(a, leave)
+	}
 	s.mayLose = s.client.Locker().Capabilities().EarlyFree&e.frees != 0
 	var held *locker.Lock
 	if !s.mayLose {

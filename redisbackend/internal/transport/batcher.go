@@ -2,6 +2,7 @@ package transport
 
 import (
 	"context"
+	"errors"
 	"math"
 	"runtime"
 	"slices"
@@ -328,9 +329,11 @@ func (b *batcher) failUnserved(err error, began time.Time) {
 	if othersConnected > 0 || len(b.idle) > 0 {
 		return
 	}
+	// What closed this connection may have been over before a later request arrived. A pause that
+	// has outlasted this attempt may still end within that request's own time limit.
+	mayPass := isBroken(err) || errors.Is(err, ErrTimeout)
 	b.drop(err, func(r *Request) bool {
-		// What closed this connection may have been over before a later request arrived.
-		deservesOwnAttempt := isBroken(err) && r.added.After(began)
+		deservesOwnAttempt := mayPass && r.added.After(began)
 		return !deservesOwnAttempt
 	})
 }

@@ -14,6 +14,9 @@ import (
 	"github.com/locker/locker/internal/backend"
 )
 
+// goRedisIdleTime is the ConnMaxIdleTime that go-redis gives a client which sets none.
+const goRedisIdleTime = 30 * time.Minute
+
 // conn is a go-redis client on one socket, or the application's client.
 //
 // The Node dials the socket itself and never lets go-redis replace it. So every connection has
@@ -77,6 +80,11 @@ func (n *Node) dial(ctx context.Context) (*conn, *redis.Client, error) {
 	opts.PoolSize = 1
 	opts.MinIdleConns = 0
 	opts.PipelinePoolSize = -1
+
+	// A new connection may be refused, so an idle one is kept unless the application has set a limit.
+	if opts.ConnMaxIdleTime == 0 || opts.ConnMaxIdleTime == goRedisIdleTime {
+		opts.ConnMaxIdleTime = -1
+	}
 
 	// No retries, and no timeout but the context's.
 	opts.MaxRetries = -1

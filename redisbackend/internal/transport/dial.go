@@ -13,11 +13,12 @@ import (
 // DialFunc makes a connection.
 type DialFunc = func(ctx context.Context, network, addr string) (net.Conn, error)
 
-// WithTLS adds TLS to dial. Unless config names a server, the certificate must be valid for the
-// dialed host or for one of aliases. Hosted clusters announce their nodes by IP address, but present
-// the certificate of their endpoint.
-func WithTLS(dial DialFunc, config *tls.Config, aliases []string) DialFunc {
+// WithTLS adds TLS to dial. It calls current for each connection. Unless the result names a server,
+// the certificate must be valid for the dialed host or for one of aliases. Hosted clusters announce
+// their nodes by IP address, but present the certificate of their endpoint.
+func WithTLS(dial DialFunc, current func() *tls.Config, aliases []string) DialFunc {
 	return func(ctx context.Context, network, addr string) (net.Conn, error) {
+		config := current()
 		connect := func(name string) (net.Conn, error) {
 			conn, err := dial(ctx, network, addr)
 			if err != nil {

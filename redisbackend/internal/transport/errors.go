@@ -84,6 +84,14 @@ func isBroken(err error) bool {
 	return closed || reset
 }
 
+// IsUnreachable reports whether a new connection was refused, or was closed as by a proxy whose
+// server is down.
+func IsUnreachable(err error) bool {
+	op, ok := errors.AsType[*net.OpError](err)
+	dialFailed := ok && op.Op == "dial"
+	return dialFailed || errors.Is(err, syscall.ECONNREFUSED) || isBroken(err)
+}
+
 // isStale reports whether err may only mean that the connection is out of date: it was closed, or
 // the server's name has moved to another primary.
 func isStale(err error) bool { return isBroken(err) || HasCode(err, "READONLY") }

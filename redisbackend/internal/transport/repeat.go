@@ -98,8 +98,8 @@ func (p *borrowedPool) suspects() int {
 	if failing {
 		return 0
 	}
-	total, _ := p.size()
-	return total
+	main, pipelines := p.stats()
+	return int(main.TotalConns + pipelines.TotalConns)
 }
 
 func (p *borrowedPool) noteFailure() {
@@ -110,15 +110,15 @@ func (p *borrowedPool) noteFailure() {
 	}
 }
 
-// size counts the connections of the client's main pool and of its pool for pipelines.
-func (p *borrowedPool) size() (total, idle int) {
-	stats := p.node.borrowed.PoolStats()
-	for stats != nil {
-		total += int(stats.TotalConns)
-		idle += int(stats.IdleConns)
-		stats = (*redis.PoolStats)(stats.PipelineStats)
+// stats describes the client's main pool and its pool for pipelines. A missing pool counts as empty.
+func (p *borrowedPool) stats() (main, pipelines redis.PoolStats) {
+	if stats := p.node.borrowed.PoolStats(); stats != nil {
+		main = *stats
 	}
-	return total, idle
+	if main.PipelineStats != nil {
+		pipelines = redis.PoolStats(*main.PipelineStats)
+	}
+	return main, pipelines
 }
 
 // flushSilent reports whether the server replies on a new connection. If it does, the pool's idle
@@ -144,15 +144,23 @@ func (p *borrowedPool) flushSoon() {
 
 // pingIdle returns when the pings have had time to take their connections.
 func (p *borrowedPool) pingIdle() {
-	gate := p.node.gate
-	_, idle := p.size()
-	for range idle {
-		gate.Go(func(ctx context.Context) {
-			ctx, cancel := context.WithTimeout(ctx, Timeout)
-			defer cancel()
-			_ = p.node.borrowed.Ping(ctx).Err() // go-redis removes the connection if it fails
-		})
+	gate, client := p.node.gate, p.node.borrowed
+	start := func(count uint32, ping func(context.Context)) {
+		for range count {
+			gate.Go(func(ctx context.Context) {
+				ctx, cancel := context.WithTimeout(ctx, Timeout)
+				defer cancel()
+				ping(ctx) // go-redis removes the connection if it fails
+			})
+		}
 	}
+	main, pipelines := p.stats()
+	start(main.IdleConns, func(ctx context.Context) { client.Ping(ctx) })
+	start(pipelines.IdleConns, func(ctx context.Context) {
+		pipe := client.Pipeline()
+		pipe.Ping(ctx)
+		_, _ = pipe.Exec(ctx)
+	})
 	pace.Sleep(gate.Context(), stallTimeout)
 }
 

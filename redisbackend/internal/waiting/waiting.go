@@ -38,6 +38,11 @@ const (
 	pollTimeout = 1500 * time.Millisecond
 	// An Acquire survives an outage this long; see Loop.tolerance.
 	shortOutage, longOutage = 4500 * time.Millisecond, time.Minute
+	// pauseOutage applies to a silent server. It outlasts a pause of 10 s, the longest that every lock
+	// with the default TTL could survive, even if that begins just before a waiter's poll.
+	pauseOutage = 10*time.Second + maxPoll
+	// restartOutage applies to a server that refuses connections. go-redis redials for about half as long.
+	restartOutage = time.Second
 	// gatherTime is how long a waiter that one server has woken waits for the others.
 	gatherTime = 5 * time.Millisecond
 )
@@ -162,18 +167,23 @@ func (l *Loop) tolerance(ctx context.Context, err error) time.Duration {
 	_, hasDeadline := ctx.Deadline()
 	queued := l.refusal != nil
 	failingOver := l.Failover && transport.FailoverMayHelp(err)
-	recoverable := failingOver || errors.Is(err, transport.ErrTimeout)
+	silent := errors.Is(err, transport.ErrTimeout)
+	recoverable := failingOver || silent
+	// A server that has just come back may still be loading its data.
+	restarting := errors.Is(err, locker.ErrUnavailable) && (transport.IsUnreachable(err) || l.failure != nil)
 	switch {
 	case errors.Is(err, ErrFinished), errors.Is(err, locker.ErrClosed):
 		return 0
 	case queued && l.Failover: // a waiter outlasts the failover
 		return longOutage
-	case queued:
-		return shortOutage
-	case recoverable && hasDeadline: // the caller has said how long to try
+	case !queued && recoverable && hasDeadline: // the caller has said how long to try
 		return longOutage
-	case recoverable:
+	case silent:
+		return pauseOutage
+	case queued, failingOver:
 		return shortOutage
+	case restarting:
+		return restartOutage
 	}
 	return 0
 }

@@ -52,6 +52,7 @@ func open(ctx context.Context, cfg locker.Config) (locker.Locker, error) {
 	}
 	// The SDK's own HTTP client cannot close its connections.
 	transport := builder.GetTransport()
+	transport.IdleConnTimeout = 0 // none, because a new connection may be refused
 	conns := &http.Client{
 		Transport:     transport,
 		CheckRedirect: func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse },

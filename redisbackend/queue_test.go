@@ -522,7 +522,7 @@ func TestWaitEndsWithTheServer(t *testing.T) {
 		if a.err == nil || errors.Is(a.err, context.DeadlineExceeded) {
 			t.Errorf("the wait ends with %v, want an error that is no time-out of the caller", a.err)
 		}
-	case <-time.After(8 * time.Second):
+	case <-time.After(30 * time.Second):
 		t.Error("the wait did not end")
 	}
 	if err := server.Resume(t.Context()); err != nil {

@@ -74,10 +74,7 @@ var events = []event{{
 	name:       "server-refuses-connections-briefly",
 	interrupts: true,
 	on: func(s subject) action {
-		return onceIf(s.outlastsRefusal, func(s *scene) {
-			time.AfterFunc(restartTime, s.net.route(anyAddress, nowhere))
-			s.net.hangUp(anyAddress)
-		})
+		return onceIf(s.outlastsRefusal, func(s *scene) { time.AfterFunc(restartTime, s.net.refuseAll()) })
 	},
 }, {
 	name:       "one-request-is-reset",

@@ -92,6 +92,9 @@ func (n *network) dial(ctx context.Context, _, addr string) (net.Conn, error) {
 	l := &link{addr: addr, client: far.(*net.TCPConn), server: server.(*net.TCPConn)}
 	n.mu.Lock()
 	defer n.mu.Unlock()
+	if n.routes[anyAddress] == nowhere { // refuseAll was called during this dial
+		l.close()
+	}
 	if n.links[l] = noFault; addr == n.frozen || n.frozen == anyAddress {
 		n.links[l] = dropAll
 	}
@@ -238,4 +241,20 @@ func (n *network) route(addr, target string) (undo func()) {
 	before := n.routes[addr]
 	n.routes[addr] = target
 	return func() { n.route(addr, before) }
+}
+
+// refuseAll closes all connections, and refuses new ones.
+func (n *network) refuseAll() (undo func()) {
+	undo = n.route(anyAddress, nowhere)
+	n.hangUp(anyAddress)
+	return undo
+}
+
+// heal ends a freeze or a refusal of all addresses.
+func (n *network) heal() {
+	n.mu.Lock()
+	n.frozen = ""
+	delete(n.routes, anyAddress)
+	n.mu.Unlock()
+	n.hangUp(anyAddress)
 }

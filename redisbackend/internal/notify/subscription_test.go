@@ -1,11 +1,14 @@
 package notify
 
 import (
+	"context"
+	"errors"
 	"testing"
 	"time"
 
 	"github.com/redis/go-redis/v9"
 
+	"github.com/locker/locker/internal/faketime"
 	"github.com/locker/locker/internal/servertest"
 	"github.com/locker/locker/redisbackend/internal/transport"
 )
@@ -42,4 +45,22 @@ func TestSubscription(t *testing.T) {
 		t.Fatal(err)
 	}
 	expect("subscribed")
+}
+
+type refusingSource struct{}
+
+func (refusingSource) Subscribe(context.Context, string) (transport.Subscription, error) {
+	return transport.Subscription{}, errors.New("NOPERM")
+}
+
+func TestRefusedSubscriptionIsRetriedRarely(t *testing.T) {
+	faketime.Test(t, func(t *testing.T) {
+		ctx, cancel := context.WithTimeout(t.Context(), 10*refusedDelay)
+		defer cancel()
+		refusals := 0
+		Subscription{Source: refusingSource{}, OnSubscribe: func(bool) { refusals++ }}.Run(ctx)
+		if refusals < 10 || refusals > 21 {
+			t.Errorf("%d attempts, want one or two in each of ten intervals", refusals)
+		}
+	})
 }

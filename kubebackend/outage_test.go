@@ -1,0 +1,17 @@
+package kubebackend_test
+
+import (
+	"testing"
+	"time"
+
+	"github.com/locker/locker/internal/routine/outagetest"
+)
+
+// pipedURL names a server that is never dialed.
+const pipedURL = "kubernetes://jobs?server=http://127.0.0.1:1"
+
+func TestOutageEndsCalls(t *testing.T) {
+	outagetest.Row{Root: "..", Name: "Kubernetes, S3", Slack: time.Second}.VerifyHTTP(t, pipedURL, newMock())
+}
+
+func TestIdleConnectionIsKept(t *testing.T) { outagetest.KeepsIdleConnection(t, pipedURL, newMock()) }

@@ -4,14 +4,21 @@ import (
 	"testing"
 	"time"
 
-	"github.com/locker/locker/internal/routine/outagetest"
+	"github.com/locker/locker/internal/faketime"
+	"github.com/locker/locker/internal/servertest/outagetest"
 )
 
 // pipedURL names a server that is never dialed.
 const pipedURL = "kubernetes://jobs?server=http://127.0.0.1:1"
 
 func TestOutageEndsCalls(t *testing.T) {
-	outagetest.Row{Root: "..", Name: "Kubernetes, S3", Slack: time.Second}.VerifyHTTP(t, pipedURL, newMock())
+	faketime.Test(t, func(t *testing.T) {
+		outagetest.Row{Root: "..", Name: "Kubernetes, S3", Slack: time.Second}.VerifyHTTP(t, pipedURL, newMock())
+	})
 }
 
-func TestIdleConnectionIsKept(t *testing.T) { outagetest.KeepsIdleConnection(t, pipedURL, newMock()) }
+func TestIdleConnectionIsKept(t *testing.T) {
+	faketime.Test(t, func(t *testing.T) {
+		outagetest.KeepsIdleConnection(t, pipedURL, newMock())
+	})
+}

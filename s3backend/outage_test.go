@@ -4,15 +4,20 @@ import (
 	"testing"
 	"time"
 
-	"github.com/locker/locker/internal/routine/outagetest"
+	"github.com/locker/locker/internal/faketime"
+	"github.com/locker/locker/internal/servertest/outagetest"
 )
 
 func TestOutageEndsCalls(t *testing.T) {
 	m := startMock(t)
-	outagetest.Row{Root: "..", Name: "Kubernetes, S3", Slack: time.Second}.VerifyHTTP(t, m.url, m)
+	faketime.Test(t, func(t *testing.T) {
+		outagetest.Row{Root: "..", Name: "Kubernetes, S3", Slack: time.Second}.VerifyHTTP(t, m.url, m)
+	})
 }
 
 func TestIdleConnectionIsKept(t *testing.T) {
 	m := startMock(t)
-	outagetest.KeepsIdleConnection(t, m.url, m)
+	faketime.Test(t, func(t *testing.T) {
+		outagetest.KeepsIdleConnection(t, m.url, m)
+	})
 }

@@ -5,8 +5,8 @@ import (
 	"testing"
 	"time"
 
-	"github.com/locker/locker/internal/routine/outagetest"
 	"github.com/locker/locker/internal/servertest"
+	"github.com/locker/locker/internal/servertest/outagetest"
 )
 
 // outageRows names the backends' rows in docs/guarantees.md.

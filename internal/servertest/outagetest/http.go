@@ -13,41 +13,35 @@ import (
 	"time"
 
 	"github.com/locker/locker"
-	"github.com/locker/locker/internal/faketime"
 	"github.com/locker/locker/internal/servertest"
 )
 
-// VerifyHTTP is [Row.Verify] in fake time, for a backend whose requests mock serves.
+// VerifyHTTP is [Row.Verify] for a backend whose requests mock serves. Call it in fake time.
 func (r Row) VerifyHTTP(t *testing.T, url string, mock http.Handler) {
 	t.Helper()
-	faketime.Test(t, func(t *testing.T) {
-		t.Helper()
-		rival := (&pipes{mock: mock}).open(t, url)
-		r.Verify(t, func() Subject {
-			p := &pipes{mock: mock}
-			s := Subject{Client: p.open(t, url), Rival: rival}
-			s.Freeze = func() { p.silent.Store(true) }
-			s.Refuse = func() {
-				p.refuses.Store(true)
-				p.hangsUp.Store(true)
-			}
-			return s
-		})
+	rival := (&pipes{mock: mock}).open(t, url)
+	r.Verify(t, func() Subject {
+		p := &pipes{mock: mock}
+		s := Subject{Client: p.open(t, url), Rival: rival}
+		s.Freeze = func() { p.silent.Store(true) }
+		s.Refuse = func() {
+			p.refuses.Store(true)
+			p.hangsUp.Store(true)
+		}
+		return s
 	})
 }
 
 // KeepsIdleConnection checks that such a backend needs no new connection after a day without calls.
+// Call it in fake time.
 func KeepsIdleConnection(t *testing.T, url string, mock http.Handler) {
 	t.Helper()
-	faketime.Test(t, func(t *testing.T) {
-		t.Helper()
-		p := &pipes{mock: mock}
-		client := p.open(t, url)
-		p.refuses.Store(true)
-		time.Sleep(24 * time.Hour)
-		_, err := client.Inspect(t.Context(), "key")
-		servertest.Must(t, err)
-	})
+	p := &pipes{mock: mock}
+	client := p.open(t, url)
+	p.refuses.Store(true)
+	time.Sleep(24 * time.Hour)
+	_, err := client.Inspect(t.Context(), "key")
+	servertest.Must(t, err)
 }
 
 // pipes connects one client to a mock without sockets, which would stop the fake clock.

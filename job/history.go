@@ -50,6 +50,11 @@ func (p *periods) admit(period, length string) error {
 	return skipError{ErrSuperseded, fmt.Sprintf("no success of %s is on record, and %s has begun", period, p.NewestPeriod)}
 }
 
+// isNew reports whether a period is later than all that have begun.
+func (p *periods) isNew(period string) bool {
+	return p.NewestPeriod == "" || comparePeriods(period, p.NewestPeriod) > 0
+}
+
 func (p *periods) hasSucceeded(period string) bool {
 	return slices.ContainsFunc(p.successes(), samePeriod(period))
 }
@@ -85,7 +90,7 @@ func (p *periods) begin(period, length string) {
 	if length != "" {
 		p.Length = length
 	}
-	if p.NewestPeriod == "" || comparePeriods(period, p.NewestPeriod) > 0 {
+	if p.isNew(period) {
 		p.NewestPeriod = period
 	}
 }
@@ -167,5 +172,9 @@ func (s *state) forgetFuture(j Job, now time.Time) {
 		return
 	}
 	newest := s.NewestPeriod
-	s.forget(func(period string) bool { return period == newest || isFuture(period, now, j.Offset) })
+	future := func(period string) bool { return period == newest || isFuture(period, now, j.Offset) }
+	s.forget(future)
+	s.Unfinished = slices.DeleteFunc(s.Unfinished, future)
+	s.Missed = slices.DeleteFunc(s.Missed, future)
+	s.FirstCall = time.Time{}
 }

@@ -72,6 +72,11 @@ func (r *runner) run(ctx context.Context, lock *locker.Lock) error {
 	if warning := r.state.lostTurn(r.job); warning != "" {
 		r.warn(ctx, warning, "skipped", r.state.DoubtfulSkip.In(hostZone()).Format(time.RFC3339))
 	}
+	if r.state.isLateRetry(r.period, r.job) {
+		r.warn(ctx, "this run counts for a new period, and leaves an earlier one unfinished; "+
+			"to backfill that, use Job.At and Job.Force, or repeat the command with these flags",
+			"period", r.period, "flags", "--period "+r.state.NewestPeriod+" --force")
+	}
 	r.state.begin(attempt, r.job)
 	if err := r.write(ctx); err != nil {
 		return err

@@ -60,6 +60,7 @@ type state struct {
 	DoubtfulSkip time.Time `json:"doubtful_skip,omitzero"` // the first since Last; see state.doubtful
 
 	periods
+	gaps
 	CheckpointPeriod string `json:"checkpoint_period,omitzero"`
 	checkpoint       []byte
 }
@@ -122,6 +123,7 @@ func (s *state) countFailure(a Attempt) {
 
 // begin records that the work of a is about to start.
 func (s *state) begin(a Attempt, j Job) {
+	s.noteGaps(a.Period, j)
 	s.Last, s.Recovered = a, false
 	s.DoubtfulSkip = time.Time{}
 	if a.Period == "" {
@@ -143,6 +145,7 @@ func (s *state) end(a Attempt, j Job) {
 		s.countFailure(a)
 		return
 	}
+	s.noteSuccess(a, j)
 	s.LastSuccess, s.Failures = a, 0
 	// A backfill leaves the checkpoint of a newer period for that period's retry.
 	fromNewerPeriod := a.Period != "" && s.CheckpointPeriod != "" && comparePeriods(s.CheckpointPeriod, a.Period) > 0

@@ -19,6 +19,13 @@ type Status struct {
 	LastSuccess, LastFailure Attempt
 	// Failures counts the failures since LastSuccess.
 	Failures int
+	// NewestSuccess is when the last success ended that was not the backfill of an older period, or
+	// zero if there was none. Alert on its age.
+	NewestSuccess time.Time
+	// Unfinished lists the periods whose last run failed or vanished. Missed lists those of Every or
+	// Months in which no work began although it has in a later one, such as the weekends of a job for
+	// weekdays. Each has up to ten of the latest, oldest first.
+	Unfinished, Missed []string
 	// Checkpoint is the saved checkpoint, if any.
 	Checkpoint []byte
 	// Err matches [ErrFuture] if Last or LastSuccess is from the future. The age of the last success
@@ -71,5 +78,6 @@ func (s state) status(running bool) Status {
 	return Status{
 		Running: running, Last: s.Last, LastSuccess: s.LastSuccess, LastFailure: s.LastFailure,
 		Failures: s.Failures, Checkpoint: s.checkpoint, Err: futureRun(time.Now(), s.Last, s.LastSuccess),
+		NewestSuccess: s.newestSuccess(), Unfinished: s.unfinishedPeriods(), Missed: s.Missed,
 	}
 }

@@ -37,7 +37,7 @@ func (c *Client) acquire(ctx context.Context, op Operation, key string, s *setti
 	}
 	defer c.work.Done()
 	start := time.Now()
-	l, err := c.await(ctx, key, s)
+	l, err := c.awaitObserved(ctx, op, key, s)
 	if err != nil {
 		c.observe(ctx, s, Event{Kind: EventAcquire, Op: op, Key: key, Duration: time.Since(start), Err: err})
 		return nil, err

@@ -27,6 +27,12 @@ func WithObserver(observer Observer) Option {
 	})
 }
 
+// WithWaitEvents makes the [Observer] also receive EventWait when a call starts to wait for a key, and
+// EventWaitEnd when it stops for any reason. Their difference is the number of callers that wait now.
+func WithWaitEvents() Option {
+	return option(func(s *settings) error { s.waitEvents = true; return nil })
+}
+
 // Event describes something that has just happened to a lock. Fields may be added.
 type Event struct {
 	Kind     EventKind
@@ -34,7 +40,7 @@ type Event struct {
 	Shared   bool          // see WithShared
 	Backend  string        // Capabilities.Backend
 	Key      string        // as the caller named it, without a slot suffix
-	Token    uint64        // zero for a failed acquire
+	Token    uint64        // zero for a wait or a failed acquire
 	Duration time.Duration // depends on Kind
 	Late     time.Duration // for EventRenew, how long the renewal had been due when it was sent
 	Reason   Reason        // set for EventLoss and EventCompensate
@@ -74,11 +80,13 @@ const (
 	EventLoss                            // how long the lock was held
 	EventRelease                         // how long the lock was held
 	EventCompensate                      // how long the compensation ran
+	EventWait                            // zero; only with WithWaitEvents
+	EventWaitEnd                         // zero; only with WithWaitEvents
 )
 
-// String returns "acquire", "renew", "loss", "release" or "compensate".
+// String returns "acquire", "renew", "loss", "release", "compensate", "wait" or "waitend".
 func (k EventKind) String() string {
-	names := [...]string{"", "acquire", "renew", "loss", "release", "compensate"}
+	names := [...]string{"", "acquire", "renew", "loss", "release", "compensate", "wait", "waitend"}
 	if k > 0 && int(k) < len(names) {
 		return names[k]
 	}
@@ -91,6 +99,24 @@ func (c *Client) observe(ctx context.Context, s *settings, event Event) {
 		event.Backend, event.Shared = c.backend(), s.shared
 		s.observer(ctx, event)
 	}
+}
+
+// awaitObserved is await between the events of [WithWaitEvents].
+func (c *Client) awaitObserved(ctx context.Context, op Operation, key string, s *settings) (*Lock, error) {
+	if !s.waitEvents {
+		return c.await(ctx, key, s)
+	}
+	c.observe(ctx, s, Event{Kind: EventWait, Op: op, Key: key})
+	l, err := c.await(ctx, key, s)
+	returned := false
+	defer func() {
+		if !returned && err == nil { // as in publish
+			l.discard(l.ctx)
+		}
+	}()
+	c.observe(ctx, s, Event{Kind: EventWaitEnd, Op: op, Key: key})
+	returned = true
+	return l, err
 }
 
 // observe reports an event, unless no caller has seen the lock.

@@ -50,6 +50,7 @@ type settings struct {
 	idle           bool // set by DoAll; see holdTime.postponed
 	logger         *slog.Logger
 	observer       Observer
+	waitEvents     bool
 	compensate     func(context.Context, *LostError) error
 }
 

@@ -16,7 +16,7 @@ func ExampleNewObserver() {
 	if err != nil {
 		log.Fatal(err)
 	}
-	client, err := locker.Open(ctx, "mem://example", locker.WithObserver(observer))
+	client, err := locker.Open(ctx, "mem://example", locker.WithObserver(observer), locker.WithWaitEvents())
 	if err != nil {
 		log.Fatal(err)
 	}

@@ -10,6 +10,10 @@
 //	locker.hold.duration        histogram  from the grant to the release or loss
 //	locker.compensate.duration  histogram  one compensation
 //	locker.held                 up-down    locks that are held now
+//	locker.held.max_age         gauge      the age of the oldest of them; absent if there is none
+//	locker.waiting              up-down    callers that wait now; needs locker.WithWaitEvents
+//
+// The last two have the attribute locker.operation, so that an alert can leave out leaders and standbys.
 //
 // Times are in seconds. Every metric has the attribute locker.backend. The durations also have
 // locker.outcome (ok, held, unavailable, lost, closed, canceled, timeout or error) and, after a loss,
@@ -56,6 +60,9 @@ var operations = map[locker.EventKind]string{
 	locker.EventCompensate: "locker.compensate",
 }
 
+// waitChanges is what each kind of event adds to locker.waiting.
+var waitChanges = map[locker.EventKind]int64{locker.EventWait: 1, locker.EventWaitEnd: -1}
+
 // campaign replaces locker.acquire for Lead.
 const campaign = "locker.campaign"
 
@@ -73,10 +80,13 @@ type observer struct {
 	durations map[string]metric.Float64Histogram // by operation
 	delay     metric.Float64Histogram
 	held      metric.Int64UpDownCounter
+	waiting   metric.Int64UpDownCounter
+	holds     holds
 	metricKey func(string) string
 }
 
-// NewObserver returns an observer to pass to [locker.WithObserver].
+// NewObserver returns an observer to pass to [locker.WithObserver]. It stays registered with the
+// MeterProvider, so create one and share it among Clients.
 func NewObserver(opts Options) (locker.Observer, error) {
 	meter := cmp.Or(opts.MeterProvider, otel.GetMeterProvider()).Meter(scope)
 	held, err := meter.Int64UpDownCounter("locker.held", metric.WithUnit("{lock}"))
@@ -87,7 +97,11 @@ func NewObserver(opts Options) (locker.Observer, error) {
 		tracer:    cmp.Or(opts.TracerProvider, otel.GetTracerProvider()).Tracer(scope),
 		durations: make(map[string]metric.Float64Histogram),
 		held:      held,
+		holds:     holds{byGrant: make(map[grant][]hold)},
 		metricKey: opts.MetricKey,
+	}
+	if o.waiting, err = meter.Int64UpDownCounter("locker.waiting", metric.WithUnit("{call}")); err != nil {
+		return nil, err
 	}
 	buckets := metric.WithExplicitBucketBoundaries(.001, .005, .01, .05, .1, .5, 1, 5, 15, 60, 300, 3600)
 	if o.delay, err = meter.Float64Histogram("locker.renew.delay", metric.WithUnit("s"), buckets); err != nil {
@@ -98,10 +112,17 @@ func NewObserver(opts Options) (locker.Observer, error) {
 			return nil, err
 		}
 	}
+	if err := o.holds.register(meter); err != nil {
+		return nil, err
+	}
 	return o.observe, nil
 }
 
 func (o *observer) observe(ctx context.Context, e locker.Event) {
+	if change, ok := waitChanges[e.Kind]; ok {
+		o.waiting.Add(ctx, change, metric.WithAttributeSet(withOperation(o.lockAttributes(e), e)))
+		return
+	}
 	name, known := operations[e.Kind]
 	if !known {
 		return
@@ -122,15 +143,26 @@ func (o *observer) observe(ctx context.Context, e locker.Event) {
 	}
 }
 
-func (o *observer) recordMetrics(ctx context.Context, name string, e locker.Event, result []attribute.KeyValue) {
+func (o *observer) lockAttributes(e locker.Event) []attribute.KeyValue {
 	lock := []attribute.KeyValue{attribute.String("locker.backend", e.Backend)}
 	if o.metricKey != nil {
 		lock = append(lock, attribute.String("locker.key", o.metricKey(e.Key)))
 	}
+	return lock
+}
+
+func withOperation(lock []attribute.KeyValue, e locker.Event) attribute.Set {
+	return attribute.NewSet(append(slices.Clip(lock), attribute.String("locker.operation", e.Op.String()))...)
+}
+
+func (o *observer) recordMetrics(ctx context.Context, name string, e locker.Event, result []attribute.KeyValue) {
+	lock := o.lockAttributes(e)
 	switch {
 	case e.Kind == locker.EventAcquire && e.Err == nil:
+		o.holds.add(e, withOperation(lock, e))
 		o.held.Add(ctx, 1, metric.WithAttributes(lock...))
 	case e.Kind == locker.EventRelease, e.Kind == locker.EventLoss:
+		o.holds.remove(e)
 		o.held.Add(ctx, -1, metric.WithAttributes(lock...))
 	case e.Kind == locker.EventRenew:
 		o.delay.Record(ctx, e.Late.Seconds(), metric.WithAttributes(lock...))

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"path"
 	"slices"
+	"strings"
 	"testing"
 	"time"
 
@@ -69,6 +70,10 @@ func collect(t *testing.T, reader metric.Reader) (lines []string) {
 		case metricdata.Histogram[float64]:
 			for _, point := range data.DataPoints {
 				add(point.Attributes, point.Sum)
+			}
+		case metricdata.Gauge[float64]:
+			for _, point := range data.DataPoints {
+				add(point.Attributes, point.Value)
 			}
 		case metricdata.Sum[int64]:
 			for _, point := range data.DataPoints {
@@ -176,4 +181,65 @@ func TestStandbyCanceledWaitAndFailedWork(t *testing.T) {
 	if hold.Status.Description != "failed" || !slices.Contains(hold.Attributes, attribute.String("locker.operation", "lead")) {
 		t.Errorf("got the span %+v, want a failed term of Lead", hold)
 	}
+}
+
+func must[T any](value T, err error) T {
+	if err != nil {
+		panic(err)
+	}
+	return value
+}
+
+// Two servers grant the same key, a minute apart. Three callers wait behind the older lock.
+func TestHang(t *testing.T) {
+	faketime.Test(t, func(t *testing.T) {
+		reader := metric.NewManualReader()
+		observer := must(lockerotel.NewObserver(lockerotel.Options{MeterProvider: metric.NewMeterProvider(metric.WithReader(reader))}))
+		expect := func(want ...string) {
+			t.Helper()
+			var got []string
+			for _, line := range collect(t, reader) {
+				if name, value, ok := strings.Cut(line, " locker.backend=memory,locker.operation=acquire"); ok {
+					got = append(got, name+value)
+				}
+			}
+			if !slices.Equal(got, want) {
+				t.Errorf("got %q, want %q", got, want)
+			}
+		}
+		a := must(locker.New(membackend.New(), locker.WithObserver(observer), locker.WithWaitEvents()))
+		defer a.Close()
+		b := must(locker.New(membackend.New(), locker.WithObserver(observer)))
+		defer b.Close()
+		older := must(a.Acquire(t.Context(), "k"))
+		for range 3 {
+			go func() { _, _ = a.Acquire(t.Context(), "k", locker.WithWait(90*time.Second)) }()
+		}
+		time.Sleep(time.Minute)
+		newer := must(b.Acquire(t.Context(), "k"))
+		expect("locker.held.max_age 60", "locker.waiting 3")
+		time.Sleep(40 * time.Second)
+		_ = older.Release(t.Context())
+		expect("locker.held.max_age 40", "locker.waiting 0")
+		_ = newer.Release(t.Context())
+		expect("locker.waiting 0")
+	})
+}
+
+func TestPanicAtTheEndOfAWaitFreesTheLock(t *testing.T) {
+	faketime.Test(t, func(t *testing.T) {
+		client := must(locker.New(membackend.New(), locker.WithObserver(func(_ context.Context, e locker.Event) {
+			if e.Kind == locker.EventWaitEnd {
+				panic("observer")
+			}
+		})))
+		defer client.Close()
+		defer func() {
+			cause := recover()
+			if _, err := client.Acquire(t.Context(), "k", locker.WithWait(time.Second)); cause == nil || err != nil {
+				t.Errorf("got the panic %v and then %v, want a panic and a free key", cause, err)
+			}
+		}()
+		_, _ = client.Acquire(t.Context(), "k", locker.WithWaitEvents())
+	})
 }

@@ -33,7 +33,7 @@ func newClient(t *testing.T, store *membackend.Store) *locker.Client {
 	return client
 }
 
-// Three hosts try an hourly job every ten minutes. Its first run fails.
+// Three hosts try an hourly job every ten minutes. Its first run fails, and a waiting host takes over.
 func TestSchedulers(t *testing.T) {
 	for name, schedule := range map[string]func(*testing.T, *locker.Client, job.Job){
 		"gocron": func(t *testing.T, client *locker.Client, j job.Job) {
@@ -71,7 +71,7 @@ func TestSchedulers(t *testing.T) {
 				time.Sleep(145 * time.Minute)
 				mu.Lock()
 				defer mu.Unlock()
-				if want := []string{"00:10", "00:20", "01:00", "02:00"}; !slices.Equal(runs, want) {
+				if want := []string{"00:10", "00:11", "01:00", "02:00"}; !slices.Equal(runs, want) {
 					t.Errorf("ran at %v, want %v", runs, want)
 				}
 			})

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"log/slog"
+	"time"
 
 	"github.com/go-co-op/gocron/v2"
 	"github.com/robfig/cron/v3"
@@ -28,11 +29,12 @@ func Cron(ctx context.Context, c *cron.Cron, spec string, client *locker.Client,
 	return err
 }
 
-// tick runs j, unless another host is running it or its period is done.
+// tick runs j, unless its period is done. It waits for the lock, so that it takes over from a holder
+// that fails or has died, and it cancels work that hangs. j.Options can replace both limits.
 func tick(ctx context.Context, client *locker.Client, j job.Job) {
-	j.Options = append([]locker.Option{locker.WithNoWait()}, j.Options...)
+	j.Options = append([]locker.Option{locker.WithWait(time.Hour), locker.WithMaxHold(50 * time.Minute)}, j.Options...)
 	err := j.Do(ctx, client)
-	if err != nil && !errors.Is(err, locker.ErrHeld) && !errors.Is(err, job.ErrSucceeded) {
+	if err != nil && !errors.Is(err, job.ErrSucceeded) {
 		slog.ErrorContext(ctx, "job failed", "key", j.Key, "error", err)
 	}
 }

@@ -2,40 +2,67 @@ package command
 
 import (
 	"bufio"
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"os"
 	"strings"
+	"time"
 
 	"github.com/urfave/cli/v3"
 
 	"github.com/locker/locker"
 )
 
-const breakHelp = `Revokes a lock, after asking for confirmation. The next waiter gets the lock
-at once, possibly before the holder notices the loss. Make sure that the
-holder has stopped, or that the resource it writes to rejects old tokens.
+const breakHelp = `Revokes a lock, after asking for confirmation.
+
+With --safe, the key stays locked until the holder's "locker run" has stopped
+its job, or its lease has run out. Break waits for that, for up to a minute.
+Readers, advisory locks and Redlock have no safe form.
+
+Without --safe, the next waiter gets the lock at once, possibly before the
+holder notices the loss. Make sure that the holder has stopped, or that the
+resource it writes to rejects old tokens.
+
+With --token, break exits with 1 unless that token still holds the key.
 The slots of a semaphore are separate locks: KEY, KEY#slot1 and so on.
-If readers hold the key, all are revoked. If it still has readers after that,
-because new ones have arrived, break exits with 1.
+If readers hold the key, all are revoked unless --token names one. If new
+readers have arrived meanwhile, break exits with 1.
 
 Examples:
-  locker break report
-  locker break deploy --yes --url redis://db1:6379`
+  locker break report --safe
+  locker break deploy --safe --token 42 --yes --url redis://db1:6379`
+
+type breakOptions struct {
+	confirmed bool
+	safe      bool
+	token     uint64 // 0 for the current holder
+}
 
 func breakCommand(line *commandLine) *cli.Command {
+	var o breakOptions
 	return &cli.Command{
 		Name:        "break",
 		Usage:       "revoke a lock",
 		ArgsUsage:   "KEY",
 		Description: breakHelp,
-		Flags:       []cli.Flag{&cli.BoolFlag{Name: "yes", Usage: "do not ask for confirmation"}},
+		Flags: []cli.Flag{
+			&cli.BoolFlag{Name: "safe", Destination: &o.safe, Usage: "keep the key locked while the holder may still run"},
+			&cli.Uint64Flag{
+				Name: "token", Destination: &o.token, Config: cli.IntegerConfig{Base: 10}, HideDefault: true,
+				Usage: "revoke only the holder with this `TOKEN`",
+			},
+			&cli.BoolFlag{Name: "yes", Destination: &o.confirmed, Usage: "do not ask for confirmation"},
+		},
 		Action: func(ctx context.Context, cmd *cli.Command) error {
 			if cmd.NArg() != 1 || cmd.Args().First() == "" {
 				return usagef("expected one key")
 			}
-			if err := line.checkSwitch("yes"); err != nil {
+			if cmd.IsSet("token") && o.token == 0 {
+				return usagef(`invalid token 0; "locker show" prints the holder's`)
+			}
+			if err := cmp.Or(line.checkSwitch("yes"), line.checkSwitch("safe")); err != nil {
 				return err
 			}
 			noteKey(cmd.Args().First())
@@ -44,38 +71,56 @@ func breakCommand(line *commandLine) *cli.Command {
 				return err
 			}
 			defer l.Close()
-			return breakLock(ctx, l, cmd.Args().First(), cmd.Bool("yes"))
+			return breakLock(ctx, l, cmd.Args().First(), o)
 		},
 	}
 }
 
 // breakLock revokes the current grant of key, and never a later one.
-func breakLock(ctx context.Context, l locker.Locker, key string, confirmed bool) error {
+func breakLock(ctx context.Context, l locker.Locker, key string, o breakOptions) error {
 	breaker, ok := locker.As[locker.Breaker](l)
 	if !ok {
 		return usagef("this backend cannot break locks")
 	}
+	_, transfers := locker.As[locker.Transferer](l)
 	h, err := inspect(ctx, l, key)
+	otherToken := o.token != 0 && o.token != h.Token
 	switch {
 	case err != nil:
 		return err
 	case !h.held():
-		printMessage("%s is free", display(key))
+		printMessage("%s is free%s", display(key), localNote)
 		adviseIfURL(key)
 		return exitError(exitNo)
 	case h.Token == 0:
 		return fmt.Errorf("%s is held without a token by %s; end that session with pg_terminate_backend", key, h.holder())
+	case o.safe && h.Readers > 0:
+		return usagef("--safe cannot keep a key that readers hold; stop them, or omit --safe")
+	case o.safe && !transfers:
+		return usagef("--safe is not supported on the %s backend; stop the holder, or omit --safe", l.Capabilities().Backend)
+	case otherToken && h.Readers == 0:
+		printMessage("%s is held by %s with token %d, not %d", display(key), h.holders(), h.Token, o.token)
+		return exitError(exitNo)
 	}
 	lock := fmt.Sprintf("%s (held by %s, token %d)", display(key), h.holders(), h.Token)
-	if !confirmed {
+	if o.token != 0 && h.Readers > 0 { // h may describe another reader
+		lock = fmt.Sprintf("%s (the reader with token %d)", display(key), o.token)
+		h.Holding = locker.Holding{Key: key, Token: o.token}
+	}
+	if !o.confirmed {
 		if err := confirm("Break " + lock + "? The holder may still be running."); err != nil {
 			return err
 		}
 	}
-	if h.Readers > 0 {
+	switch {
+	case h.Readers > 0:
 		return breakReaders(ctx, l, breaker, h)
+	case o.safe:
+		err = breakSafely(ctx, l, key, h.Token)
+	default:
+		err = breaker.Break(ctx, h.Holding)
 	}
-	switch err := breaker.Break(ctx, h.Holding); {
+	switch {
 	case errors.Is(err, locker.ErrLost):
 		printMessage("%s was already released", lock)
 		return exitError(exitNo)
@@ -84,6 +129,19 @@ func breakLock(ctx context.Context, l locker.Locker, key string, confirmed bool)
 	}
 	_, err = fmt.Println("revoked:", lock)
 	return err
+}
+
+// breakSafely revokes the grant with the given token, and waits until its key is free.
+func breakSafely(ctx context.Context, l locker.Locker, key string, token uint64) error {
+	defer afterLongWait(func(context.Context) { printMessage("waiting until the holder has stopped or its lease has run out") })()
+	find := func(ctx context.Context) (locker.Holding, error) {
+		h, err := inspect(ctx, l, key)
+		if err == nil && h.Token != token {
+			err = locker.ErrLost
+		}
+		return h.Holding, err
+	}
+	return revoke(ctx, l, find, time.Minute)
 }
 
 // breakReaders revokes as many readers as h counts, and never a writer. A backend names one reader at

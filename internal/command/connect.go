@@ -6,6 +6,7 @@ import (
 	"log/slog"
 	"net/url"
 	"os"
+	"slices"
 	"strings"
 	"time"
 
@@ -69,7 +70,22 @@ func flagTarget(cmd *cli.Command) (target, error) {
 		}
 		report("LOCKER_URL is empty, so locks are local to this host")
 	}
+	if !inEnv && concernsEarlierRuns(cmd) {
+		advise("LOCKER_URL is not set, so this uses your local directory on this host; if the job uses a server, pass --url")
+	}
+	if !showAdvice {
+		localNote = " in your local directory on this host (no --url or LOCKER_URL)"
+	}
 	return parseTarget("file:")
+}
+
+// localNote ends an answer that found nothing in the default directory, unless advice has already said
+// where the command looks.
+var localNote string
+
+// concernsEarlierRuns reports whether a person may have typed cmd about a job whose scheduler has a URL.
+func concernsEarlierRuns(cmd *cli.Command) bool {
+	return slices.Contains([]string{"show", "status", "break", "reset"}, cmd.Name) || cmd.Name == "run" && hasPeriod(cmd)
 }
 
 // argumentTarget is like flagTarget, but also accepts the URL as the only argument.

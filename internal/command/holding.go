@@ -12,6 +12,7 @@ import (
 
 	"github.com/locker/locker"
 	"github.com/locker/locker/internal/lockurl"
+	"github.com/locker/locker/internal/ticket"
 	"github.com/locker/locker/pgbackend"
 )
 
@@ -42,8 +43,22 @@ func (h holding) holder() string {
 	return display(text)
 }
 
-// holders is like holder, but also counts the readers.
+// parked says what a lock does that by design no process renews. For any other lock it returns "".
+func (h holding) parked() string {
+	switch id := ticket.ID(h.ID); {
+	case id.IsDetached():
+		return "waits for a step"
+	case id.IsRevoked():
+		return "is revoked"
+	}
+	return ""
+}
+
+// holders is like holder, but also counts the readers, and marks a parked lock.
 func (h holding) holders() string {
+	if state := h.parked(); state != "" {
+		return fmt.Sprintf("%s (%s)", h.holder(), state)
+	}
 	switch h.Readers {
 	case 0:
 		return h.holder()

@@ -28,7 +28,8 @@ Durations are written like 500ms, 30s, 5m, 1h30m or 2d. A bare number means
 seconds. Flags take one dash or two.
 
 Advice about probable mistakes is printed on a terminal, with --verbose, and
-by check. Failures, and risks of two holders or lost work, always are.
+by check. Failures are always printed, and so are warnings about two holders
+or lost work.
 
 Exit codes:
   1    show: the lock is free; break, reset: nothing was changed;

@@ -104,3 +104,29 @@ func parsePeriodTime(text string, zone *time.Location) (time.Time, error) {
 	}
 	return time.Time{}, errors.New("with --once-per, write a time in the period, such as 2026-12-24 or 2026-12-24T06:00")
 }
+
+// isFuturePeriod reports whether a period of spec has begun neither by its name nor by its offset.
+func isFuturePeriod(spec jobs.Job, period string) bool {
+	const skew = time.Minute // a scheduler on another host may have named the period
+	start, err := time.Parse(time.RFC3339, period)
+	return err == nil && time.Until(start.Add(min(spec.Offset, 0))) > skew
+}
+
+// spansPeriods reports whether text, which has set spec.At, is a day, month or year of several periods.
+func spansPeriods(spec jobs.Job, text string) bool {
+	start := spec.At.Add(-spec.Offset)
+	year, month, date := start.Date()
+	switch len(text) {
+	case len(time.DateOnly):
+	case len("2006-01"):
+		month, date = month+1, 0
+	case len("2006"):
+		month, date = time.December, 31
+	default:
+		return false
+	}
+	end := time.Date(year, month, date, 23, 59, 59, 0, start.Location())
+	first, _ := spec.PeriodAt(spec.At) // parsePeriods has validated spec
+	last, _ := spec.PeriodAt(end.Add(spec.Offset))
+	return first != last
+}

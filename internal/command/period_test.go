@@ -4,6 +4,7 @@ package command
 
 import (
 	"context"
+	"crypto/rand"
 	"errors"
 	"fmt"
 	"strings"
@@ -209,4 +210,92 @@ func (j recorded) writeSuccess(start time.Time) {
 		start.Format(time.RFC3339))
 	_, err = store.ClaimRecord(j.Context(), "k", 1)
 	servertest.Must(j, errors.Join(err, store.WriteRecord(j.Context(), locker.Record{Key: "k", Token: 1, Value: []byte(value)})))
+}
+
+func TestSkipBehindItsOwnPidWarns(t *testing.T) {
+	t.Parallel()
+	j := newRecorded(t)
+	restarted := j.start(`echo $$ >pid; until [ -e go ]; do sleep 0.02; done; exec locker run --key k --period 1 -n -E 0 true`)
+	defer hold(t, j.locks, "--key", "k", "--holder", labelPrefix()+j.await("pid")+": true").stop()
+	j.write("go", "")
+	restarted.ends(0, "restart of a container")
+}
+
+func TestSkipBehindAnotherHostOnlyAdvises(t *testing.T) {
+	t.Parallel()
+	j := newRecorded(t)
+	defer hold(t, j.locks, "--key", "k", "--holder", "elsewhere").stop()
+	j.prints(`locker run --key k --period 1 -n -E 0 true 2>&1`, 0, "")
+	j.start(`locker run --key k --period 1 -n -E 0 --verbose true`).ends(0, "may be lost")
+}
+
+func TestDetachedLockIsNoDeadHolder(t *testing.T) {
+	t.Parallel()
+	j := newRecorded(t)
+	j.prints(`locker acquire --key k --hold 1h >ticket && locker run --key k --period 1 -n -E 0 false 2>&1`, 0, "")
+	j.start(`locker show`).ends(0, "waits for a step")
+	j.start(`locker show k --watch 1h`).ends(0, "waits for a step")
+	j.start(`locker break k --safe --yes && locker show k`).ends(exitNo, "k is free")
+}
+
+func TestSurprisingPeriodIsAnnounced(t *testing.T) {
+	t.Parallel()
+	for flags, want := range map[string]string{
+		"day --period 2999-01-01":                         "has not begun",
+		"hour --period 2020-12-24":                        "running only 2020-12-24T00:00:00+01:00",
+		"day --period 2020-12":                            "several periods",
+		"month --period 2020":                             "several periods",
+		"hour --period 2020-12-24T00:00":                  "",
+		"day --period 2020-03-29 --period-offset -1h":     "",
+		"day --period 2020-10-25 --period-offset 1h":      "",
+		"week --period 2020-12-27":                        "",
+		"month --period 2020-02":                          "",
+		"year --period 2020":                              "",
+		"day --period-offset -23h":                        "",
+		"day --period-offset 23h --period $(date -u +%F)": "",
+	} {
+		s := newRecorded(t).start("locker run --key k --time-zone Europe/Berlin --once-per " + flags + " true")
+		if s.ends(0, want); want == "" && s.output() != "" {
+			t.Errorf("%s: got %q, want silence", flags, s.output())
+		}
+	}
+}
+
+func TestForcedResumeIsAnnounced(t *testing.T) {
+	t.Parallel()
+	j := newRecorded(t)
+	const line = `locker run --key k --period 1 `
+	j.prints(line+`--force -c 'locker checkpoint 3; false' 2>&1`, 1, "")
+	j.prints(line+`false 2>&1`, 1, "")
+	j.prints(line+`--force --keep-checkpoint false 2>&1`, 1, "")
+	j.start(line+`--force true`).ends(0, "resuming 1 from the checkpoint")
+	j.prints(line+`--force printenv LOCKER_RESUME 2>&1`, 0, "\n")
+}
+
+func TestLateRetryAndItsBackfill(t *testing.T) {
+	t.Parallel()
+	j := newRecorded(t)
+	const line = `locker run --key k --once-per day --time-zone Europe/Berlin `
+	const backfill = `--period 2020-12-23T00:00:00+01:00 --force`
+	j.prints(line+`--period 2020-12-23T22:00 false 2>&1`, 1, "")
+	j.start(line+`--period 2020-12-25T09:00 false`).ends(1, backfill)
+	j.start(`locker status k`).ends(0, "UNFINISHED    2020-12-25T00:00:00+01:00\nMISSED        2020-12-24")
+	j.prints(line+backfill+` true 2>&1`, 0, "")
+	j.start(`locker status k --max-age 26h`).ends(exitNo, "does not count")
+	if s := j.status(); len(s.Unfinished) != 1 || len(s.Missed) != 1 || s.NewestSuccess != nil {
+		t.Errorf("got %+v, want one unfinished period, one missed, and no newest success", s)
+	}
+	j.start(line+`true && locker status k --max-age 26h`).ends(0, "")
+}
+
+// The default directory is the user's real one, so these commands only read.
+func TestDefaultDirectoryIsNamed(t *testing.T) {
+	t.Parallel()
+	j := newRecorded(t)
+	local := func(args string) string { return "env -u LOCKER_URL locker " + args + " " + rand.Text() }
+	for _, args := range []string{"show", "show --permits 2", "status", "break", "reset"} {
+		j.start(local(args)).ends(exitNo, "local directory")
+		j.start(local(args+" --verbose")).ends(exitNo, "local directory")
+	}
+	j.prints(local("show --json")+" 2>&1", exitNo, "[]\n")
 }

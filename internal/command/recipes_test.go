@@ -21,9 +21,17 @@ func schedulerRecipes(t *testing.T) map[string]string {
 	}
 	return map[string]string{
 		"cron":    between("cron", "* * * ", "\n"),
-		"systemd": between("systemd", "ExecStart=/usr/local/bin/", "\nRestart="),
+		"systemd": between("systemd", "ExecStart=/usr/local/bin/", "\nKillMode="),
 		"CronJob": strings.NewReplacer(",", "", "\n", "").Replace(between("CronJob", "command: [", "]")),
 	}
+}
+
+// typedRecipe returns a recipe that a person types, with the test's URL in place of the manual's. The
+// shell has no LOCKER_URL that works.
+func typedRecipe(t *testing.T, page, heading string) string {
+	t.Helper()
+	text := strings.ReplaceAll(recipe(t, page, heading), "redis://db1:6379", `"$url"`)
+	return "url=$LOCKER_URL; LOCKER_URL=none:; " + text
 }
 
 // awayFromBoundary waits if the day of the recipes is about to change, in Berlin or in UTC.
@@ -64,21 +72,52 @@ func TestImportRecipe(t *testing.T) {
 	j := newRecorded(t)
 	j.write("import.sh", recipe(t, "jobs.md", "Checkpoints"))
 	j.write("import-page", "#!/bin/sh\necho $1; printf $1 >>imported; [ $1 != \"$BAD\" ]")
-	today := strings.TrimSpace(recipe(t, "jobs.md", "Recovery"))
+	today := strings.TrimSpace(typedRecipe(t, "jobs.md", "Recovery"))
 	on := func(date string) string { return strings.Replace(today, " -- ", " --period "+date+" -- ", 1) }
 	const pages = "; cat imported; rm imported; echo; for day in pages/*; do echo $(cat $day/*); done; ls tmp"
 
-	j.prints("BAD=4 "+on("2020-01-01"), 1, "")
+	j.prints("export BAD=4; "+on("2020-01-01"), 1, "")
 	j.prints(on("2020-01-01")+pages, 0, "123445\n1 2 3 4 5\n")
-	j.prints("BAD=4 "+on("2020-01-02"), 1, "")
+	j.prints("export BAD=4; "+on("2020-01-02"), 1, "")
 	j.prints(today+pages, 0, "123412345\n1 2 3 4 5\n1 2 3\n1 2 3 4 5\n")
+}
+
+// The first run is under sh, which ignores the first line. The retry is on a host without its pages.
+func TestImportRecipeWithoutItsOutput(t *testing.T) {
+	t.Parallel()
+	j := newRecorded(t)
+	j.write("import.sh", recipe(t, "jobs.md", "Checkpoints"))
+	j.write("import-page", "#!/bin/sh\nprintf $1; [ $1 != \"$BAD\" ]")
+	const line = "locker run --key k --period 1 sh import.sh"
+	j.prints("BAD=4 "+line, 1, "")
+	j.prints("rm -r pages; "+line+" && cat pages/1/*", 0, "12345")
+}
+
+func TestRecipesStopAHungJob(t *testing.T) {
+	t.Parallel()
+	for _, line := range schedulerRecipes(t) {
+		j := newRecorded(t)
+		j.write("report", "#!/bin/sh\nexec sleep 20")
+		j.start("PATH=$PWD:$PATH; "+strings.Replace(line, "50m", "300ms", 1)).ends(exitLost, "max hold")
+	}
+}
+
+func TestStuckLockRecipe(t *testing.T) {
+	servertest.Long(t)
+	t.Parallel()
+	locks := lockFolder(t)
+	b := backend{t, "file", "file://" + locks, "report"}
+	holder := b.hold("--ttl", "9s")
+	s := shell(t, locks, strings.Replace(typedRecipe(t, "operating.md", "When a lock is stuck"), "42", b.token()+" --yes", 1))
+	s.ends(0, "is alive\nrevoked")
+	holder.ends(exitLost, "")
 }
 
 func TestBackfillRecipe(t *testing.T) {
 	t.Parallel()
 	j := newRecorded(t)
 	j.write("report", "#!/bin/sh\necho $LOCKER_PERIOD")
-	forced := "PATH=$PWD:$PATH; " + strings.TrimSpace(recipe(t, "jobs.md", "Backfills and reruns"))
+	forced := "PATH=$PWD:$PATH; " + strings.TrimSpace(typedRecipe(t, "jobs.md", "Backfills and reruns"))
 	plain := strings.Replace(forced, "--force", "-E 0 --done-exit-code 3", 1)
 	next := strings.Replace(plain, "12-24", "12-25", 1)
 
@@ -87,5 +126,5 @@ func TestBackfillRecipe(t *testing.T) {
 	j.prints(forced, 0, "2026-12-24T00:00:00+01:00\n")
 	j.start(plain).ends(3, "has succeeded")
 	j.start(next).ends(3, "has succeeded")
-	j.start(recipe(t, "jobs.md", "Monitoring")).ends(0, "succeeded")
+	j.start(typedRecipe(t, "jobs.md", "Monitoring")).ends(0, "succeeded")
 }

@@ -228,7 +228,7 @@ func (j *job) notAcquired(ctx context.Context, client *locker.Client, err error)
 	held = cmp.Or(held, &locker.HeldError{Key: j.key})
 	if j.heldCode != exitOK {
 		printMessage("%s; %s was not started", j.conflict(held), j.program())
-	} else if j.periodic && hasExited(held.Holder) {
+	} else if j.periodic {
 		j.warnIfPeriodAtRisk(ctx, client, held)
 	}
 	return exitError(j.heldCode)

@@ -45,6 +45,7 @@ func (j *job) runRecorded(ctx context.Context, client *locker.Client) {
 	spec.Key = j.key
 	spec.Work = func(ctx context.Context, run *jobs.Run) error {
 		stopSignals()
+		j.announce(run)
 		err := j.step(ctx, run, j.runProgram)
 		finished = err == nil
 		return err
@@ -79,6 +80,21 @@ func (j *job) runRecorded(ctx context.Context, client *locker.Client) {
 	}
 }
 
+// announce warns if the work that is about to start may not be what --period or --force was meant for.
+func (j *job) announce(run *jobs.Run) {
+	if j.periodTime != "" {
+		if isFuturePeriod(j.spec, run.Period) {
+			warn("running the period %s, which has not begun; the schedule is blocked until then, unless you --force the current period", run.Period)
+		}
+		if spansPeriods(j.spec, j.periodTime) {
+			warn("--period %s covers several periods; running only %s", j.periodTime, run.Period)
+		}
+	}
+	if j.spec.Force && len(run.Resume) > 0 && !j.spec.KeepCheckpoint {
+		warn(`resuming %s from the checkpoint of an unfinished run; to start over, force it again after this run has succeeded`, run.Period)
+	}
+}
+
 // skipped explains why the command was not started, unless the exit code is 0.
 func (j *job) skipped(reason error, code int) error {
 	if code != exitOK {
@@ -87,23 +103,42 @@ func (j *job) skipped(reason error, code int) error {
 	return exitError(code)
 }
 
-// hasExited reports whether a holder's label names a locker on this host that no longer runs.
-func hasExited(holder string) bool {
+// describeExited describes a holder whose label names a locker on this host that no longer runs. For
+// any other it returns "".
+func describeExited(holder string) string {
 	rest, local := strings.CutPrefix(holder, labelPrefix())
 	number, _, _ := strings.Cut(rest, ":")
 	pid, err := strconv.Atoi(number)
 	if !local || err != nil || pid <= 0 {
-		return false
+		return ""
+	}
+	if pid == os.Getpid() {
+		return "a holder with the same host name and pid, as after the restart of a container"
 	}
 	process, err := os.FindProcess(pid)
-	return err == nil && errors.Is(process.Signal(syscall.Signal(0)), os.ErrProcessDone)
+	if err == nil && errors.Is(process.Signal(syscall.Signal(0)), os.ErrProcessDone) {
+		return "a holder that has died"
+	}
+	return ""
 }
 
-// warnIfPeriodAtRisk judges a silent skip behind a holder that has exited. A supervisor that restarts
-// a killed job meets such a holder, but so does any start during a minimum hold.
+// warnIfPeriodAtRisk judges a silent skip, and warns only behind a holder that has exited. A supervisor
+// that restarts a killed job meets such a holder, but so does any start during a minimum hold or
+// between the steps of a pipeline.
 func (j *job) warnIfPeriodAtRisk(ctx context.Context, client *locker.Client, held *locker.HeldError) {
+	const remedy = "use --wait and --done-exit-code 0 instead of --no-wait and -E 0"
+	cause := describeExited(held.Holder)
+	if cause == "" {
+		if j.noWait {
+			advise("%s; if that holder fails or is dead, the period may be lost; %s", describeHolder(held), remedy)
+		}
+		return
+	}
 	ctx, cancel := context.WithTimeout(ctx, serverTimeout)
 	defer cancel()
+	if h, err := inspect(ctx, client.Locker(), held.Key); err == nil && h.parked() != "" {
+		return
+	}
 	// A record that cannot be read shows no success, so the skip warns.
 	status, _ := jobs.Job{Key: j.key}.Status(ctx, client)
 	if j.periodIsDone(status) {
@@ -112,15 +147,13 @@ func (j *job) warnIfPeriodAtRisk(ctx context.Context, client *locker.Client, hel
 	if held.Key != j.key {
 		status, _ = jobs.Job{Key: held.Key}.Status(ctx, client)
 	}
-	cause := "a holder that has died"
 	switch last := status.Last; {
 	case last.Holder == held.Holder && last.Outcome == jobs.Succeeded:
 		return
 	case last.Holder == held.Holder && last.Outcome == jobs.Failed:
 		cause = "the lock of a run that has failed"
 	}
-	warn("%s was not started because of %s, so the period may be lost; "+
-		"use --wait and --done-exit-code 0 instead of --no-wait and -E 0", j.program(), cause)
+	warn("%s was not started because of %s, so the period may be lost; %s", j.program(), cause, remedy)
 }
 
 // periodIsDone reports whether the run would have had nothing to do, even with the lock.

@@ -18,6 +18,8 @@ type recordOptions struct {
 	spec     jobs.Job // without Key, Work and Recover
 	periodic bool     // spec has a period
 	doneCode int
+
+	periodTime string // the value of --period, if --once-per makes it a time
 }
 
 // recordingFlags are the flags that imply --record.
@@ -88,6 +90,9 @@ func (o *runOptions) parseRecord(line *commandLine) error {
 	o.record, o.periodic = o.record || implied, hasPeriod(cmd)
 	if !cmd.IsSet("done-exit-code") {
 		o.doneCode = o.heldCode
+	}
+	if cmd.IsSet("once-per") {
+		o.periodTime = cmd.String("period")
 	}
 	var err error
 	o.spec, err = parsePeriods(cmd)

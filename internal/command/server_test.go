@@ -55,7 +55,7 @@ func TestEveryBackend(t *testing.T) {
 			for name, test := range map[string]func(backend){
 				"break": testBreak, "permits": testPermits, "keys": testSeveralKeys, "min-hold": testMinHold,
 				"bench": testBench, "default key": testDefaultKey, "unreachable": testUnreachable, "record": testRecord,
-				"ticket": testTicket, "release during a step": testReleaseDuringStep,
+				"ticket": testTicket, "release during a step": testReleaseDuringStep, "safe break": testSafeBreak,
 			} {
 				t.Run(name, func(t *testing.T) { test(backend{t, scheme, url, "command-" + rand.Text()}) })
 			}

@@ -25,6 +25,11 @@ are separate locks, named KEY, KEY#slot1, KEY#slot2 and so on. With
 --permits, show counts and lists the held ones, or exits with 1 if none is.
 If readers hold a key, show counts them and describes one.
 
+To tell a live holder from a dead one, add --watch. It returns when the lock
+is renewed or ends. A live holder usually renews three times per TTL, even
+if its job hangs. Nobody renews a lock that waits for a step of a pipeline,
+or one that a finished job has left for --min-hold.
+
 --json prints an array of objects with the fields key, holder, id, token,
 readers, since, until and waiters. The last three are null if unknown, and
 readers is 0 for an exclusive lock. An advisory lock also has a session, with
@@ -34,6 +39,7 @@ that text output hides the password of a URL.
 Examples:
   locker show
   locker show report
+  locker show report --watch 30s
   locker show backups --permits 3
   locker show --json | jq -r '.[].key'`
 
@@ -46,6 +52,7 @@ func showCommand() *cli.Command {
 		Flags: []cli.Flag{
 			&cli.BoolFlag{Name: "json", Usage: "print JSON"},
 			&cli.IntFlag{Name: "permits", Value: 1, Usage: "show KEY as a semaphore with `N` permits"},
+			&durationFlag{Name: "watch", Usage: "wait for up to this time to see whether KEY is renewed"},
 		},
 		Action: func(ctx context.Context, cmd *cli.Command) error {
 			if cmd.NArg() > 1 {
@@ -61,6 +68,9 @@ func showCommand() *cli.Command {
 			if permits < 1 || permits > locker.MaxPermits {
 				return usagef("--permits %d: must be between 1 and %d", permits, locker.MaxPermits)
 			}
+			if err := checkWatch(cmd); err != nil {
+				return err
+			}
 			noteKey(cmd.Args().First())
 			l, err := openToInspect(ctx, cmd)
 			if err != nil {
@@ -73,9 +83,20 @@ func showCommand() *cli.Command {
 			if permits > 1 {
 				return showPermits(ctx, l, cmd.Args().First(), permits, cmd.Bool("json"))
 			}
-			return showKey(ctx, l, cmd.Args().First(), cmd.Bool("json"))
+			return showKey(ctx, l, cmd.Args().First(), cmd.Bool("json"), cmd.Duration("watch"))
 		},
 	}
+}
+
+func checkWatch(cmd *cli.Command) error {
+	switch {
+	case !cmd.IsSet("watch"):
+	case cmd.Duration("watch") <= 0:
+		return usagef("--watch %v: must be positive", cmd.Duration("watch"))
+	case cmd.NArg() == 0 || cmd.Bool("json") || cmd.Int("permits") > 1:
+		return usagef("--watch requires a key, and cannot be combined with --json or --permits")
+	}
+	return nil
 }
 
 func showAll(ctx context.Context, l locker.Locker, asJSON bool) (err error) {
@@ -85,14 +106,14 @@ func showAll(ctx context.Context, l locker.Locker, asJSON bool) (err error) {
 	case asJSON:
 		err = showJSON(all...)
 	case len(all) == 0:
-		_, err = fmt.Println("no locks are held")
+		_, err = fmt.Println("no locks are held" + localNote)
 	default:
 		_, err = fmt.Print(formatTable(all, time.Now(), terminalWidth(os.Stdout)))
 	}
 	return cmp.Or(err, listErr)
 }
 
-func showKey(ctx context.Context, l locker.Locker, key string, asJSON bool) error {
+func showKey(ctx context.Context, l locker.Locker, key string, asJSON bool, watch time.Duration) error {
 	h, err := inspect(ctx, l, key)
 	switch {
 	case err != nil:
@@ -100,12 +121,14 @@ func showKey(ctx context.Context, l locker.Locker, key string, asJSON bool) erro
 	case h.held() && asJSON:
 		return showJSON(h)
 	case h.held():
-		_, err = fmt.Print(formatDetails(h, time.Now()))
-		return err
+		if _, err := fmt.Print(formatDetails(h, time.Now())); err != nil {
+			return err
+		}
+		return showRenewal(ctx, l, h, watch)
 	case asJSON:
 		err = showJSON()
 	default:
-		_, err = fmt.Println(display(key), "is free")
+		_, err = fmt.Println(display(key), "is free"+localNote)
 	}
 	adviseIfURL(key)
 	return cmp.Or[error](err, exitError(exitNo))
@@ -128,7 +151,7 @@ func showPermits(ctx context.Context, l locker.Locker, key string, permits int, 
 	if asJSON {
 		err = showJSON(all...)
 	} else {
-		text := fmt.Sprintf("%d of %d permits of %s are held\n", len(all), permits, display(key))
+		text := fmt.Sprintf("%d of %d permits of %s are held%s\n", len(all), permits, display(key), localNote)
 		if len(all) > 0 {
 			text += formatTable(all, time.Now(), terminalWidth(os.Stdout))
 		}

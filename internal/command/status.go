@@ -16,11 +16,18 @@ import (
 
 const statusHelp = `Shows the record that "locker run" keeps with --record, --recover or
 --once-per. It takes no lock. The exit code is 1 if KEY has no record, or if
---max-age is set and no run has succeeded within that time. A run from the
-future also fails --max-age, because a clock is wrong.
+--max-age is set and no run has succeeded within that time. The backfill of
+an older period does not count. A run from the future also fails --max-age,
+because a clock is wrong.
+
+UNFINISHED lists up to ten periods whose last run failed or vanished. MISSED
+lists up to ten that had no run although a later one has, whether or not
+they were scheduled. To backfill one, add --period NAME --force to the job's
+"locker run".
 
 --json prints an object with the fields key, running, failures (since the
-last success), last, last_success, last_failure, checkpoint, and
+last success), last, last_success, last_failure, unfinished, missed,
+newest_success (the time that --max-age judges, or null), checkpoint, and
 checkpoint_base64 for a checkpoint that is not text. Each of the three runs
 is null, or has the fields outcome, id, token, holder, started and, if
 known, ended, period and error.
@@ -95,7 +102,7 @@ func withRecords(ctx context.Context, cmd *cli.Command, use func(*locker.Client,
 
 // checkAge reports a job without a record and, unless maxAge is 0, one without a recent success.
 func checkAge(key string, s jobs.Status, maxAge time.Duration) error {
-	switch age := time.Since(s.LastSuccess.Ended); {
+	switch age := time.Since(s.NewestSuccess); {
 	case s.Last.Outcome == "":
 		return noRecord(key)
 	case s.Err != nil && maxAge == 0:
@@ -107,6 +114,8 @@ func checkAge(key string, s jobs.Status, maxAge time.Duration) error {
 		return nil
 	case s.LastSuccess.Outcome == "":
 		printMessage("%s has never succeeded", display(key))
+	case !s.NewestSuccess.Equal(s.LastSuccess.Ended):
+		printMessage("%s has not succeeded within --max-age; the backfill of %s does not count", display(key), display(s.LastSuccess.Period))
 	default:
 		printMessage("%s last succeeded %s ago, which exceeds --max-age", display(key), shortDuration(age))
 	}
@@ -114,7 +123,7 @@ func checkAge(key string, s jobs.Status, maxAge time.Duration) error {
 }
 
 func noRecord(key string) error {
-	printMessage("%s has no record", display(key))
+	printMessage("%s has no record%s", display(key), localNote)
 	adviseIfURL(key)
 	return exitError(exitNo)
 }
@@ -126,6 +135,9 @@ type statusJSON struct {
 	Last             *jobs.Attempt `json:"last"`
 	LastSuccess      *jobs.Attempt `json:"last_success"`
 	LastFailure      *jobs.Attempt `json:"last_failure"`
+	NewestSuccess    *time.Time    `json:"newest_success"`
+	Unfinished       []string      `json:"unfinished"`
+	Missed           []string      `json:"missed"`
 	Checkpoint       string        `json:"checkpoint"` // JSON replaces invalid UTF-8
 	CheckpointBase64 []byte        `json:"checkpoint_base64,omitempty"`
 }
@@ -140,6 +152,10 @@ func newStatusJSON(key string, s jobs.Status) statusJSON {
 	out := statusJSON{
 		Key: key, Running: s.Running, Failures: s.Failures, Checkpoint: string(s.Checkpoint),
 		Last: orNull(s.Last), LastSuccess: orNull(s.LastSuccess), LastFailure: orNull(s.LastFailure),
+		Unfinished: append([]string{}, s.Unfinished...), Missed: append([]string{}, s.Missed...), // never null
+	}
+	if !s.NewestSuccess.IsZero() {
+		out.NewestSuccess = &s.NewestSuccess
 	}
 	if !utf8.Valid(s.Checkpoint) {
 		out.CheckpointBase64 = s.Checkpoint
@@ -182,6 +198,12 @@ func formatStatus(key string, s jobs.Status, now time.Time) string {
 	attempt("LAST FAILURE", s.LastFailure)
 	if s.Failures > 0 {
 		row("FAILURES", fmt.Sprint(s.Failures, " in a row"))
+	}
+	for _, period := range s.Unfinished {
+		row("UNFINISHED", display(period))
+	}
+	for _, period := range s.Missed {
+		row("MISSED", display(period))
 	}
 	if len(s.Checkpoint) > 0 {
 		row("CHECKPOINT", shorten(display(string(s.Checkpoint)), maxCheckpointWidth))

@@ -3,7 +3,7 @@ module github.com/locker/locker/lockerotel
 go 1.26.0
 
 require (
-	github.com/locker/locker v0.0.0-20261228064433-8b0e27faf436
+	github.com/locker/locker v0.0.0-20261228132909-ad22274271ed
 	go.opentelemetry.io/otel v1.48.0
 	go.opentelemetry.io/otel/metric v1.48.0
 	go.opentelemetry.io/otel/sdk v1.48.0

@@ -133,7 +133,8 @@ type Locker interface {
 	//
 	// Extend MUST NOT revive a lease that the server has freed, even if the key is still free, and
 	// MUST NOT affect a successor's lease. Key, ID and Token never change. TTL changes only if the
-	// server grants a different one.
+	// server grants a different one. A delayed copy SHOULD NOT undo a later Extend with a longer TTL,
+	// so the server may keep the later of two expiries.
 	//
 	// Calls for one lease may overlap and return in any order; the latest Start counts. A backend
 	// with one connection for the lease may serve them with one request, and then returns that

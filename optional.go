@@ -111,9 +111,14 @@ type Transferer interface {
 	//
 	// The step MUST be atomic: the key is never free, waiters keep their places, and of several calls
 	// for one lease at most one succeeds. If neither from nor to holds the key, Transfer MUST change
-	// nothing and return ErrLost. After any other error the outcome is unknown. Repeating a call that
-	// has taken effect MUST return the new lease. A reader's lease counts as not holding the key, and
-	// a request that has been withdrawn MUST NOT receive the lease.
+	// nothing and return ErrLost. After any other error the outcome is unknown. A reader's lease counts
+	// as not holding the key. A request that has been withdrawn MUST NOT receive the lease, even from
+	// a write that was already in flight.
+	//
+	// Repeating a call that has taken effect MUST return the new lease. The repeat may have another TTL,
+	// label and Lost, which then MUST apply, although the server may keep a later expiry. A delayed copy
+	// of an earlier call MUST NOT shorten the lease. Callers never overlap a repeat with an Extend of
+	// the new lease.
 	//
 	// Afterwards an Extend or Release of from, even one that is already in flight, MUST NOT affect the
 	// new lease. The caller need not release from.

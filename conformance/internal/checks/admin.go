@@ -81,8 +81,8 @@ func inspects(t *trial) {
 				when, h, lease, waiters)
 		}
 		if !t.plausible(h.Remaining, lease, asked) {
-			t.Errorf(Liveness, "%s, Inspect reported %v remaining of a TTL of %v that started %v ago",
-				when, h.Remaining, lease.TTL, time.Since(lease.Start))
+			t.Errorf(Liveness, "%s, Holding.Remaining is %v for a TTL of %v that started %v ago (%s)",
+				when, h.Remaining, lease.TTL, time.Since(lease.Start), t.declared())
 		}
 		if since := time.Since(h.Since); !h.Since.IsZero() && (since < -time.Minute || since > t.watchdog()+time.Minute) { // Since is by the server's clock
 			t.Errorf(Hygiene, "%s, Inspect reported that the key was granted %v ago", when, since)

@@ -34,16 +34,16 @@ func (s *suite) run(ctx context.Context, r check) Result {
 	}
 }
 
-// disturbance is what happened to the machine during a check.
-type disturbance struct {
+// hiccup is what happened to the machine during a check.
+type hiccup struct {
 	clockSet time.Duration // the sum of the wall clock's steps
 	stall    time.Duration // the longest delay of a timer
 }
 
-// excuse describes the disturbance if it could have caused a failure. Many servers use the wall
+// excuse describes the hiccup if it could have caused a failure. Many servers use the wall
 // clock, so setting it can expire locks early and make tokens go backwards. A stall explains only
 // lateness, never a safety violation.
-func (s *suite) excuse(r Result, d disturbance) string {
+func (s *suite) excuse(r Result, d hiccup) string {
 	const suffix = " during the check, which may be the cause\n"
 	switch {
 	case r.Outcome == Failed && d.clockSet > 0:
@@ -55,12 +55,12 @@ func (s *suite) excuse(r Result, d disturbance) string {
 }
 
 // watchMachine measures disturbances until stop is called.
-func (s *suite) watchMachine() (stop func() disturbance) {
+func (s *suite) watchMachine() (stop func() hiccup) {
 	const every = 25 * time.Millisecond
-	done, result := make(chan struct{}), make(chan disturbance)
+	done, result := make(chan struct{}), make(chan hiccup)
 	last, at := s.ahead(), time.Now()
 	go func() {
-		var d disturbance
+		var d hiccup
 		ticks := time.NewTicker(every)
 		defer ticks.Stop()
 		for ended := false; !ended; {
@@ -79,7 +79,7 @@ func (s *suite) watchMachine() (stop func() disturbance) {
 		}
 		result <- d
 	}()
-	return func() disturbance {
+	return func() hiccup {
 		close(done)
 		return <-result
 	}

@@ -94,8 +94,8 @@ func exclusive(t *trial) {
 				err, label, t.caps.Labels)
 		}
 		if ok && (held.Key != key || !t.plausible(held.Remaining, lease, asked)) {
-			t.Errorf(Liveness, "Acquire returned %#v, but the key is %q and its TTL of %v started %v ago",
-				held, key, lease.TTL, time.Since(lease.Start))
+			t.Errorf(Liveness, "Acquire returned %#v, but the key is %q and its TTL of %v started %v ago (%s)",
+				held, key, lease.TTL, time.Since(lease.Start), t.declared())
 		}
 		t.release(holder, lease)
 		t.mustBeFree(other, key)
@@ -281,10 +281,10 @@ func ttlPerCall(t *trial) {
 		key := t.key(fmt.Sprintf("%v then %v", first, second))
 		t.release(l, t.acquire(l, key, ttl(first), noExtend))
 		lease := t.acquire(l, key, ttl(second), noExtend)
-		if holding := t.inspect(observer, key); holding.Remaining > lease.TTL || lease.TTL < second {
+		if holding := t.inspect(observer, key); t.exceedsTTL(holding.Remaining, lease) || lease.TTL < second {
 			t.Errorf(Hygiene,
-				"requested a TTL of %v after one of %v and got %v, but the server reports %v remaining",
-				second, first, lease.TTL, holding.Remaining)
+				"requested a TTL of %v after one of %v and got %v, but Holding.Remaining is %v (%s)",
+				second, first, lease.TTL, holding.Remaining, t.declared())
 		}
 		t.expires(observer, lease)
 	})

@@ -21,8 +21,9 @@ type execution struct {
 	client, rival, observer contender
 	net                     *Network // the client's
 
-	req   locker.Request // the client's request
-	lease locker.Lease   // the client's lease, if the scenario starts with one
+	req    locker.Request // the client's request
+	lease  locker.Lease   // the client's lease, if the scenario starts with one
+	holder contender      // has that lease instead, in a Transfer or a Break
 }
 
 // execution prepares plan for a new client on a new key.

@@ -4,11 +4,13 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
 	"strings"
 	"sync"
 	"time"
 
 	"github.com/locker/locker"
+	"github.com/locker/locker/conformance/internal/faultnet"
 )
 
 // sharedLabel is the Holder of every contender, as it would be for replicas of one service.
@@ -44,6 +46,7 @@ type ledger struct {
 	claims   map[string]locker.Lease // unreleased leases, by contender
 	newest   locker.Lease            // the lease with the highest token
 	resets   map[string]time.Time    // when a disconnect last freed a contender's leases
+	handedOn string                  // the ID of a lease that was passed to Transfer, and no longer counts
 	stranded bool                    // a Release got no reply, so a long lease may be left
 	timeline []string
 }
@@ -86,7 +89,7 @@ func (l *ledger) record(c contender, op string, lease locker.Lease) {
 	l.note("%s's %s returns token %d, valid until %.3fs", c.name, op, lease.Token, until)
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if lease.Start.Before(l.resets[c.name]) {
+	if lease.Start.Before(l.resets[c.name]) || lease.ID == l.handedOn {
 		return
 	}
 	if remaining(lease) > 0 {
@@ -171,6 +174,26 @@ func (l *ledger) extend(ctx context.Context, c contender, lease locker.Lease) er
 		l.record(c, "Extend", lease)
 	}
 	return err
+}
+
+// transfer gives the lease from to a request of c.
+func (l *ledger) transfer(ctx context.Context, c contender, from locker.Lease, to locker.Request) error {
+	l.mu.Lock()
+	l.handedOn = from.ID
+	maps.DeleteFunc(l.claims, func(_ string, claim locker.Lease) bool { return claim.ID == from.ID })
+	l.mu.Unlock()
+	lease, err := faultnet.Transferer(c.Locker).Transfer(ctx, locker.Lease{Key: from.Key, ID: from.ID, Token: from.Token}, to)
+	if err != nil {
+		return err
+	}
+	l.t.verifyLease(to, lease)
+	l.mu.Lock()
+	if l.newest.Token == lease.Token { // the token stays, and has a new owner
+		l.newest = lease
+	}
+	l.mu.Unlock()
+	l.record(c, "Transfer", lease)
+	return nil
 }
 
 // release releases c's lease, if it has one, even if the check was interrupted. Other checks

@@ -8,6 +8,7 @@ func allChecks() []check {
 	return slices.Concat(
 		networkChecks,
 		contractChecks,
+		disturbedChecks(),
 		interleaveChecks,
 		parameterChecks,
 		cleanupChecks,

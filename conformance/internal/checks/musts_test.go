@@ -73,6 +73,10 @@ var musts = map[string][]must{
 		{"MUST change nothing", string(revivesALease), "transfer-expiry"},
 		{"MUST NOT receive the lease", string(ignoresAWithdrawal), "transfer-faults"},
 		{"MUST return the new lease", string(refusesARepeat), "transfer-faults"},
+		{"MUST NOT receive the lease", string(withdrawsLocally), "disturbed-transfer"},
+		{"MUST apply", string(repeatKeepsLabel), "disturbed-transfer"},
+		{"MUST apply", string(repeatKeepsLost), "transfer-expiry"},
+		{"MUST NOT shorten the lease", string(lateCopyShortens), "disturbed-transfer"},
 		{"MUST NOT affect the new lease", string(releasesByToken), "transfer-faults"},
 	},
 	"record.go": {
@@ -156,6 +160,9 @@ func plantedPairs(t *testing.T) map[string][]string {
 		bugs[p.check] = append(bugs[p.check], string(p.bug))
 	}
 	for _, p := range plantedTransferBugs {
+		bugs[p.check] = append(bugs[p.check], string(p.bug))
+	}
+	for _, p := range plantedRemoteBugs {
 		bugs[p.check] = append(bugs[p.check], string(p.bug))
 	}
 	table := readFile(t, "../../storetest/storetest_test.go")

@@ -2,6 +2,7 @@ package checks
 
 import (
 	"errors"
+	"slices"
 	"time"
 
 	"github.com/locker/locker"
@@ -13,6 +14,7 @@ import (
 var serverClockChecks = []check{{
 	name:   "server-starts-timer",
 	clause: "A lease is timed by the server's clock. A Store must not take Entry.Written from the client.",
+	long:   true,
 	run:    serverStartsTimer,
 }, {
 	name: "server-decides-expiry",
@@ -24,43 +26,62 @@ var serverClockChecks = []check{{
 // serverStartsTimer delays the requests of a holder. A timer on the server cannot start before the
 // request arrives, so the key must stay held for that much longer than Start + TTL.
 func serverStartsTimer(t *trial) {
-	latency := t.TTL / 8
-	observer, _ := t.open()
-	t.warm(observer)
-	t.parallel(2, func(i int) {
-		holder, net := t.open()
-		t.warm(holder)
-		call, key := "Acquire", t.key(word(8))
-		var lease locker.Lease
-		if i == 1 {
-			call, lease = "Extend", t.acquire(holder, key)
-		}
-		net.Delay(latency, 0)
-		delayed := time.Now()
-		var err error
-		if i == 0 {
-			lease = t.acquire(holder, key, noExtend)
-		} else if lease, err = holder.Extend(t.ctx, lease); err != nil {
-			t.Fatalf(Liveness, "Extend on a slow network: %v", err)
-		}
-		if lease.Start.Before(delayed) {
-			return // the timer was set by an earlier request
-		}
-		t.pass(remaining(lease))
-		lease.Start = lease.Start.Add(latency * 7 / 8)
-		for remaining(lease) > 0 {
-			if next, held := t.try(observer, key); !held {
-				if left := remaining(lease); left > 0 {
-					t.Errorf(Exclusion, "the timer of %q started %v before the request of %s could reach the "+
-						"server, so a client whose clock is behind gets a shorter lease than it believes",
-						key, (left + latency/8).Round(time.Millisecond), call)
-				}
-				t.release(observer, next)
-				return
-			}
-			t.pass(latency / 8)
-		}
+	observer := t.contender("the observer")
+	t.warm(observer.Locker)
+	ops := slices.DeleteFunc(slices.Clone(leaseOps), func(op leaseOp) bool {
+		return !op.returnsLease() || !op.offeredBy(observer.Locker)
 	})
+	extras := slices.Compact([]time.Duration{0, t.overstay()}) // a driver may give up on the longer delay
+	t.parallel(len(ops)*len(extras), func(i int) { t.delayTimer(ops[i%len(ops)], observer, extras[i/len(ops)]) })
+	t.skipIfExpiryHides("a timer that the client starts")
+}
+
+// delayTimer is serverStartsTimer for one operation. It adds extra to the delay.
+func (t *trial) delayTimer(op leaseOp, observer contender, extra time.Duration) {
+	const trips = 3 // that a lease must outlast
+	latency, tolerance := t.TTL/8+extra, t.TTL/64
+	e := t.execution(experiment{}, op.name+" on a slow network")
+	e.holder = observer
+	lasts := t.TTL
+	if extra > 0 {
+		lasts = min(2*t.TTL+trips*extra, t.long)
+		e.probe(observer) // a new key can take more requests than a driver waits for
+	}
+	op.prepare(e, lasts)
+	e.req.NoExtend = true
+	e.net.Delay(latency, 0)
+	delayed := time.Now()
+	ctx, cancel := t.timeout(t.watchdog() / 3)
+	defer cancel()
+	err := op.call(ctx, e)
+	switch {
+	case err == nil:
+	case errors.Is(err, errors.ErrUnsupported):
+		return
+	case extra == 0 && op.offered == nil:
+		t.Fatalf(Liveness, "%s on a slow network: %v", op.name, err)
+	default:
+		t.Skipf("not exercised in full: %s fails if requests take %v, of which %v allow for the backend's Expiry: %v",
+			op.name, latency, extra, err)
+	}
+	lease, _ := e.claim(e.client)
+	if lease.Start.Before(delayed) {
+		return // the timer was set by an earlier request
+	}
+	t.pass(remaining(lease) + extra)
+	lease.Start = lease.Start.Add(latency - tolerance)
+	for remaining(lease) > 0 {
+		if next, held := t.try(observer.Locker, e.key); !held {
+			if left := remaining(lease); left > 0 {
+				t.Errorf(Exclusion, "the timer of %q started at least %v before the request of %s could reach the "+
+					"server, so a client whose clock is behind gets a shorter lease than it believes",
+					e.key, (left + tolerance).Round(time.Millisecond), op.name)
+			}
+			t.release(observer.Locker, next)
+			return
+		}
+		t.pass(tolerance)
+	}
 }
 
 // clockReading is when a refused Acquire read the clock, as far as HeldError.Remaining shows.
@@ -129,7 +150,13 @@ func (t *trial) decidesExpiry(
 		call = expired.Add(-reading.afterCall - latency/2)
 	}
 	t.pass(time.Until(call))
-	return lease.Key, t.isHeld(observer, lease.Key) == reading.beforeRequest
+	held := t.isHeld(observer, lease.Key)
+	coarse := t.caps.Expiry >= time.Second/2 // less is usually just a waiter's poll
+	if held && coarse && time.Now().After(expired) && t.isHeld(control, lease.Key) {
+		t.Skipf("Remaining seems to come from a clock that was read %v, but the backend's Expiry is %v, "+
+			"which hides whether that clock decides expiry", reading, t.caps.Expiry)
+	}
+	return lease.Key, held == reading.beforeRequest
 }
 
 // readClock lets the observer, whose packets are delayed by latency, ask for a held key. A server

@@ -173,6 +173,17 @@ func transferExpiry(t *trial) {
 		to.Lost = func(reason locker.Reason) { lost <- reason }
 		t.expire(t.transfer(receiver, t.acquire(sender, key, ttl(t.long)), to))
 		receive(t, lost, t.soon(), "Request.Lost is called for a transferred lease that was revoked")
+	}, func(t *trial, key string) {
+		if !t.caps.ReportsLoss || t.Expire == nil {
+			return
+		}
+		lost := make(chan locker.Reason, 1)
+		from, to := t.acquire(sender, key, ttl(t.long)), t.request(key, ttl(t.long))
+		to.Lost = func(locker.Reason) {}
+		t.transfer(receiver, from, to)
+		to.Lost = func(reason locker.Reason) { lost <- reason }
+		t.expire(t.transfer(receiver, from, to))
+		receive(t, lost, t.soon(), "the Request.Lost of a repeated Transfer is called after a revocation")
 	})
 }
 

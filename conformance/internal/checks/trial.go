@@ -346,6 +346,9 @@ func (t *trial) try(l locker.Locker, key string, change ...func(*locker.Request)
 	return lease, err != nil
 }
 
+// freesOnDisconnect reports whether a client's leases end with its connections.
+func (t *trial) freesOnDisconnect() bool { return t.caps.EarlyFree&locker.EarlyFreeDisconnect != 0 }
+
 // margin is the safety margin that a Client subtracts from a lease.
 func (t *trial) margin() time.Duration { return t.TTL/100 + 2*time.Millisecond }
 

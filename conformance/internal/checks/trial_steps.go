@@ -220,9 +220,13 @@ func (t *trial) isHeld(observer locker.Locker, key string) bool {
 // undisturbed verifies that a lease is still held, unchanged and renewable, and releases it.
 func (t *trial) undisturbed(l locker.Locker, lease locker.Lease) {
 	t.mustBeHeld(l, lease.Key)
-	if holding := t.inspect(l, lease.Key); holding.Token != 0 && holding.Token != lease.Token || holding.Remaining > lease.TTL {
-		t.Errorf(Liveness, "%q was granted with token %d and a TTL of %v, but the server has %+v",
-			lease.Key, lease.Token, lease.TTL, holding)
+	holding := t.inspect(l, lease.Key)
+	if holding.Token != 0 && holding.Token != lease.Token {
+		t.Errorf(Liveness, "%q was granted with token %d, but the server has %+v", lease.Key, lease.Token, holding)
+	}
+	if t.exceedsTTL(holding.Remaining, lease) {
+		t.Errorf(Liveness, "%q was granted with a TTL of %v, but Holding.Remaining is %v (%s)",
+			lease.Key, lease.TTL, holding.Remaining, t.declared())
 	}
 	if _, err := l.Extend(t.ctx, lease); err != nil {
 		t.Errorf(Liveness, "extending the held key %q: %v", lease.Key, err)

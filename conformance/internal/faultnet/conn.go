@@ -30,6 +30,7 @@ type conn struct {
 	silent     bool  // the server has closed the connection
 	replied    bool  // the server has sent something since Land
 	silenced   bool  // by Silence, until Heal
+	stranded   bool  // by Strand
 	forgotten  bool  // by Forget
 	swallow    chan struct{}
 
@@ -148,6 +149,8 @@ func (c *conn) usable(op string, by time.Time) error {
 		return c.opError(op, net.ErrClosed)
 	case c.broken != nil:
 		return c.opError(op, c.broken)
+	case c.stranded:
+		return c.opError(op, syscall.ECONNRESET)
 	case !by.IsZero() && !by.After(time.Now()):
 		return c.opError(op, os.ErrDeadlineExceeded)
 	}

@@ -37,6 +37,20 @@ func (n *Network) Overtake() {
 	n.change(func(f *faults) { f.overtaking, f.lastHeld = true, n.stats.Requests })
 }
 
+// Strand resets the client's end of each connection that has a request on its way. The request can still
+// reach the server, as it can from a proxy. Strand does not affect a wrapped Locker.
+func (n *Network) Strand() {
+	n.report("connections with a held request are reset at the client")
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	for c := range n.conns {
+		if len(c.up) > 0 {
+			c.stranded = true
+			c.changed.Broadcast()
+		}
+	}
+}
+
 // HoldReplies blocks everything that the servers send. Heal delivers it, and Reset drops it.
 func (n *Network) HoldReplies() {
 	n.report("replies held back")

@@ -137,7 +137,11 @@ func (c *conn) Close() error {
 			timer.Stop()
 		}
 	}
-	c.up = append(c.up, &packet{flight: n.takeOff(c.label, true, c.changed), end: io.EOF})
+	closing := n.takeOff(c.label, true, c.changed)
+	if c.stranded {
+		closing.seq = 0 // it stays held despite Overtake, so that Land can wait for the request's reply
+	}
+	c.up = append(c.up, &packet{flight: closing, end: io.EOF})
 	c.changed.Broadcast()
 	return nil
 }

@@ -17,7 +17,7 @@ const (
 	stallTimeout  = 3 * time.Second        // a session that is silent this long is presumed dead
 	checkInterval = 500 * time.Millisecond // how often a session is checked
 	dialPause     = 100 * time.Millisecond // between a failed connection and the next
-	keepIdle      = 30 * time.Second       // how long an idle session stays open
+	keepIdle      = 30 * time.Second       // how long an idle session stays in the pool
 	keepControl   = 5 * time.Minute        // the same for the control session
 )
 
@@ -54,6 +54,7 @@ type Member struct {
 	held      int           // the number of slots with a valid lease
 	waiter    *Slot         // the slot that has the session to itself
 	removed   bool          // from pool.members, so it gets no more slots
+	retired   bool          // it was removed only for being idle
 	listening bool          // for break requests
 	heldSince time.Time     // when held last rose from 0
 	lastUsed  time.Time     // when it last became idle
@@ -87,6 +88,7 @@ func (p *Pool) open(role string) *Member {
 			return DialError{err}
 		}
 		s.connected(conn)
+		p.trimSpares()
 		started := p.gate.Go(func(ctx context.Context) {
 			s.run(ctx)
 			<-places
@@ -138,7 +140,7 @@ func (s *Member) dial(
 		return nil, ctx.Err()
 	}
 	p := s.pool
-	conn, err := p.cfg.Dialer.Dial(ctx, p.timeout(role, s.idleTimeout()), p.cfg.Notified)
+	conn, err := p.connect(ctx, p.timeout(role, s.idleTimeout()))
 	if err != nil {
 		<-places
 		return nil, err
@@ -151,10 +153,10 @@ func (s *Member) dial(
 	return conn, nil
 }
 
-// Gone is closed when the connection has ended and the server has certainly freed its locks.
+// Gone is closed when the session has left the pool and the server has certainly freed its locks.
 func (s *Member) Gone() <-chan struct{} { return s.gone }
 
-// run looks after a session until the server has ended it.
+// run looks after a session until the server has ended it, or it has become a spare.
 func (s *Member) run(ctx context.Context) {
 	for open := true; open; {
 		select {
@@ -170,7 +172,13 @@ func (s *Member) run(ctx context.Context) {
 	s.remove()
 	owesReply := s.Delay() > 0 && !s.control
 	inUse := s.slots > 0 || owesReply
+	reusable := s.retired && !s.ReadOnly && s.Delay() == 0
 	s.pool.mu.Unlock()
+	if reusable {
+		s.pool.keepSpare(s.Session)
+		close(s.gone)
+		return
+	}
 	if s.stalled() {
 		s.Abort(session.ErrNoReply)
 		s.pool.probeIdle()
@@ -200,6 +208,7 @@ func (s *Member) maintain() bool {
 	unneeded := s.slots == 0 && idle > s.keep
 	switch {
 	case dead, unneeded:
+		s.retired = !dead
 		s.remove()
 		return false
 	case s.held > 0:

@@ -67,8 +67,9 @@ type Pool struct {
 	mu       sync.Mutex // also guards Member and Slot
 	members  []*Member
 	control  *Member
-	queued   int       // the number of callers blocked on waiters
-	nextDial time.Time // connecting pauses until then after a failure
+	spares   []*session.Session // oldest first; see spare.go
+	queued   int                // the number of callers blocked on waiters
+	nextDial time.Time          // connecting pauses until then after a failure
 }
 
 // New returns an empty Pool.
@@ -91,6 +92,9 @@ func New(cfg Config) *Pool {
 func (p *Pool) Close() {
 	p.gate.Close()
 	p.gate.Wait()
+	for spare := p.takeSpare(); spare != nil; spare = p.takeSpare() {
+		spare.Close()
+	}
 	p.cfg.Dialer.Wait()
 }
 

@@ -1,0 +1,68 @@
+package pool
+
+import (
+	"testing"
+	"time"
+
+	"github.com/jackc/pgx/v5"
+	_ "github.com/jackc/pgx/v5/stdlib"
+
+	"github.com/locker/locker/internal/servertest"
+	"github.com/locker/locker/pgbackend/internal/query"
+	"github.com/locker/locker/pgbackend/internal/session"
+)
+
+// expireIdle shortens the idle limits, and waits until every session has left the pool.
+func expireIdle(t *testing.T, p *Pool) {
+	t.Helper()
+	p.mu.Lock()
+	all := append([]*Member{p.control}, p.members...)
+	for _, s := range all {
+		s.keep = time.Nanosecond
+		s.check.Reset(0)
+	}
+	p.mu.Unlock()
+	for _, s := range all {
+		servertest.Receive(t, s.Gone())
+	}
+}
+
+func TestLastSessionsOutliveTheirTimers(t *testing.T) {
+	ctx := t.Context()
+	server := servertest.Postgres(t, servertest.PostgresOptions{Private: true})
+	admin, err := pgx.Connect(ctx, server.URL)
+	servertest.Must(t, err)
+	defer admin.Close(ctx)
+	exec := func(sql string) {
+		_, err := admin.Exec(ctx, sql)
+		servertest.Must(t, err)
+	}
+	awaitSessions := func(want int, label string) {
+		servertest.Eventually(t, "the server has only the expected sessions", func() (ok bool) {
+			const count = `SELECT count(*) = $1 AND count(*) FILTER (WHERE application_name LIKE $2) = $1
+				FROM pg_stat_activity WHERE usename = 'app'`
+			servertest.Must(t, admin.QueryRow(ctx, count, want, label).Scan(&ok))
+			return ok
+		})
+	}
+	exec("CREATE ROLE app")
+	config := admin.Config()
+	config.User = "app"
+	sequence, err := query.ParseSequence("public.tokens")
+	servertest.Must(t, err)
+	p := New(Config{Dialer: &session.Dialer{Config: config, Sequence: sequence}, Records: 1, Ended: func(*Member) {}})
+	defer p.Close()
+
+	for _, login := range []string{"LOGIN", "NOLOGIN", "NOLOGIN", "LOGIN"} {
+		exec("ALTER ROLE app " + login)
+		_, err := p.Query(ctx, query.PID)
+		servertest.Must(t, err)
+		_, err = p.Exec(ctx, query.PID)
+		servertest.Must(t, err)
+		awaitSessions(minSessions, "%000ms%")
+		expireIdle(t, p)
+		awaitSessions(minSessions, "locker idle 0ms%")
+	}
+	p.Close()
+	awaitSessions(0, "%")
+}

@@ -12,6 +12,7 @@ import (
 	"github.com/locker/locker"
 	"github.com/locker/locker/internal/backend"
 	"github.com/locker/locker/internal/backend/pgerr"
+	"github.com/locker/locker/internal/backend/pgpublication"
 	"github.com/locker/locker/pgbackend/internal/wire"
 )
 
@@ -127,6 +128,9 @@ func (b *Backend) createRecords(ctx context.Context) error {
 	if !b.opts.WithoutDDL {
 		_, err = b.pool.Exec(ctx, b.records.Create())
 	}
+	if err == nil && b.publishesRecords(ctx) {
+		pgpublication.Warn(ctx, b.opts.Logger, name, b.records.Definition())
+	}
 	switch code := pgerr.Code(err); {
 	case code == wire.UniqueViolation, code == wire.DuplicateTable, code == wire.DuplicateObject:
 		return nil // another client was first
@@ -135,6 +139,18 @@ func (b *Backend) createRecords(ctx context.Context) error {
 			err, b.records.Definition(), b.grantRecords()))
 	}
 	return err
+}
+
+// publishesRecords reports whether a publication covers the table of records. The role may not see the
+// catalog, so an error counts as false.
+func (b *Backend) publishesRecords(ctx context.Context) bool {
+	rows, err := b.pool.Query(ctx, pgpublication.Covers(b.records.Table))
+	if err != nil || len(rows) != 1 {
+		return false
+	}
+	var covered bool
+	err = rows[0].Scan(&covered)
+	return err == nil && covered
 }
 
 func (b *Backend) grantRecords() string {

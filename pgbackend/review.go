@@ -6,6 +6,7 @@ import (
 
 	"github.com/locker/locker"
 	"github.com/locker/locker/internal/backend"
+	"github.com/locker/locker/internal/backend/pgpublication"
 	"github.com/locker/locker/pgbackend/internal/query"
 )
 
@@ -45,7 +46,7 @@ func (b *Backend) review(ctx context.Context) ([]locker.Finding, error) {
 	}
 	limit := fmt.Sprintf("each client may hold %d locks, which take %d of the lock table's %d entries",
 		b.opts.MaxLocks, entriesPerLock*b.opts.MaxLocks, control.LockTable)
-	return []locker.Finding{
+	findings := []locker.Finding{
 		finding("tokens", sequence != 0, "tokens come from the sequence "+b.opts.Sequence, b.noSequenceWarning()),
 		{Topic: "pooler", Message: pooler},
 		finding("permissions", canWait, "the role can take locks and wait for them",
@@ -59,7 +60,11 @@ func (b *Backend) review(ctx context.Context) ([]locker.Finding, error) {
 			"locks are not replicated: a failover frees them, and the old primary grants them until it is stopped"),
 		finding("persistence", durable, "job records survive a crash",
 			"a crash or power loss can lose the latest job records: set fsync and synchronous_commit to on"),
-	}, nil
+	}
+	if b.publishesRecords(ctx) {
+		findings = append(findings, pgpublication.Finding(b.records.Definition(), GuardTable))
+	}
+	return findings, nil
 }
 
 func finding(topic string, ok bool, message, warning string) locker.Finding {

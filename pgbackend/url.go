@@ -31,6 +31,7 @@ func open(ctx context.Context, cfg locker.Config) (locker.Locker, error) {
 		return nil, wrap("open", "", err)
 	}
 	opts.WithoutDDL = !ddl
+	opts.BeforeConnect = ConnectHookFunc(pgurl.ReloadTLS(config))
 	b, err := New(ctx, config, opts)
 	if err == nil {
 		return b, nil

@@ -8,13 +8,16 @@ import (
 	"sync/atomic"
 
 	"github.com/redis/go-redis/v9/logging"
+
+	"github.com/locker/locker/internal/backend/pgpublication"
 )
 
 // silenceClientLibraries stops go-redis from logging the errors that it also returns.
 func silenceClientLibraries() { logging.Disable() }
 
 // warningHandler is a [slog.Handler] that prints the library's warnings like the command's own.
-// Those that name a key report a failure of this run. The others describe the server, and are advice.
+// Those that name a key report a failure of this run, and one about a publication reports harm that
+// this run has done. The others describe the server, and are advice.
 type warningHandler struct {
 	printed *atomic.Int64 // the number of warnings
 	attrs   []slog.Attr
@@ -42,7 +45,7 @@ func (h warningHandler) Handle(_ context.Context, record slog.Record) error {
 		case "component": // etcd's client logs every retry
 			return nil
 		case "backend": // there is only one
-		case "key":
+		case "key", pgpublication.RemedyKey:
 			report = warn
 			fallthrough
 		default:

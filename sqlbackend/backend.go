@@ -12,6 +12,7 @@ import (
 	"github.com/locker/locker/casbackend"
 	"github.com/locker/locker/internal/backend"
 	"github.com/locker/locker/internal/backend/pgerr"
+	"github.com/locker/locker/internal/backend/pgpublication"
 )
 
 // openTimeout limits the statements that check the server and create the table.
@@ -30,8 +31,8 @@ type Options struct {
 	// and raises the idle limit to the connections that it uses. It closes the pool when it is closed,
 	// or when New fails.
 	OwnsDB bool
-	// Logger receives a warning if unused rows cannot be deleted, or if PostgreSQL's synchronous_commit
-	// is lowered. It may be nil.
+	// Logger receives a warning if unused rows cannot be deleted, if PostgreSQL's synchronous_commit
+	// is lowered, or if a new table becomes part of a publication. It may be nil.
 	Logger *slog.Logger
 }
 
@@ -53,7 +54,8 @@ func New(ctx context.Context, db *sql.DB, dialect Dialect, opts Options) (*Backe
 	}
 	statements, err := dialect.statements(opts.Table)
 	s := &store{pool: newPool(db, opts.OwnsDB, statements.activity), sql: statements, mayCreate: !opts.WithoutDDL}
-	s.durability.logger = cmp.Or(opts.Logger, slog.New(slog.DiscardHandler))
+	s.logger = cmp.Or(opts.Logger, slog.New(slog.DiscardHandler))
+	s.durability.logger = s.logger
 	var b *Backend
 	if err != nil {
 		err = backend.Wrap(string(dialect), "open", "", err)
@@ -122,22 +124,27 @@ func (s *store) setUp(ctx context.Context) (settings, error) {
 	if err == nil && s.sql.schema == "" { // USE must not move the tables
 		s.sql.schema, err = s.mysqlDatabase(ctx)
 	}
+	if err == nil {
+		err = s.findLeasesKey(ctx)
+	}
 	s.sql.trust = s.sql.trustFor(server, s.pool.owned)
 	s.sql.access = server.rowAccess()
 	s.sql = s.sql.expanded()
 	s.durability.atOpen = server.commitLevel()
 	s.pool.followsDefault.Store(server.followsDefault())
+	s.pool.maySetLevel.Store(server.isPostgres())
 	s.records = s.sql.recordStatements()
 	if err != nil {
 		return nil, s.explain(err)
 	}
+	s.warnOfLowDefault(ctx, server)
 	_, err = s.Get(ctx, floorKey)
 	missing := classify(err) == pgerr.MissingTable
 	if !missing || !s.mayCreate {
 		return server, err
 	}
 	// On PostgreSQL, IF NOT EXISTS can fail when another process creates the table at the same time.
-	createErr := s.explain(s.createTable(ctx, s.sql.create))
+	createErr := s.explain(s.createTable(ctx, s.sql.table, s.sql.create))
 	_, err = s.Get(ctx, floorKey)
 	if err != nil && createErr != nil {
 		err = createErr
@@ -145,12 +152,15 @@ func (s *store) setUp(ctx context.Context) (settings, error) {
 	return server, err
 }
 
-func (s *store) createTable(ctx context.Context, statement string) error {
+func (s *store) createTable(ctx context.Context, table, statement string) error {
 	_, err := trusted(ctx, s, writing, func(c session) (int64, error) {
 		if err := c.verify(s.sql.selectState()); err != nil {
 			return 0, err
 		}
 		return c.exec(statement)
 	})
+	if err == nil && s.postgresSays(ctx, pgpublication.Covers(table)) {
+		pgpublication.Warn(ctx, s.logger, string(Postgres), statement)
+	}
 	return err
 }

@@ -9,8 +9,8 @@ import (
 	"time"
 )
 
-// On PostgreSQL, a write commits with the server's current default of synchronous_commit. A session of
-// the application's pool cannot lower that, but an operator can, as when a standby has died.
+// On PostgreSQL, a write commits with its session's current default of synchronous_commit. SET on the
+// application's pool cannot lower that, but an operator can, as when a standby has died.
 
 // commitLevels are the values of synchronous_commit, strongest first.
 var commitLevels = []string{"remote_apply", "on", "remote_write", "local", "off"}
@@ -47,6 +47,23 @@ func (s settings) followsDefault() bool {
 // They have already committed on this server, and succeed.
 const stopWaitingForStandby = `SELECT pg_cancel_backend(pid) FROM pg_stat_activity
 	WHERE wait_event = 'SyncRep' AND strpos(query, $1) = 1 AND ` + useDefaultLevel + ` IN ('local', 'off')`
+
+// lowDefault selects true if a level that risks locks does not come from the server's configuration.
+// The level is $1, either off or local.
+const lowDefault = `SELECT source IN ('client', 'user', 'database', 'database user', 'global', 'session')
+	AND ($1::text = 'off' OR current_setting('synchronous_standby_names') <> '')
+	FROM pg_settings WHERE name = 'synchronous_commit'`
+
+// warnOfLowDefault warns if the connection string, the role or the database has lowered the level.
+// Those hide the server's own level, so writes cannot return to it.
+func (s *store) warnOfLowDefault(ctx context.Context, server settings) {
+	level := server.commitLevel()
+	if isWeaker(level, "remote_write") && s.postgresSays(ctx, lowDefault, level) {
+		s.logger.WarnContext(ctx, "the connection string, role or database lowers synchronous_commit, "+
+			"so a failover or crash can give a lock two holders: set synchronous_commit=on for the locks' connections",
+			"backend", string(Postgres), "level", level)
+	}
+}
 
 // forgetDrop is how long writes must have been durable again before another drop is reported. Sessions
 // can disagree for a while, because some changes of the default apply only to new ones.

@@ -4,6 +4,7 @@ import (
 	"context"
 	"log/slog"
 	"strconv"
+	"strings"
 	"sync/atomic"
 	"testing"
 
@@ -71,5 +72,24 @@ func TestFollowsLoweredSynchronousCommit(t *testing.T) {
 				t.Errorf("%d warnings about the lower level, want 1", n)
 			}
 		})
+	}
+}
+
+func TestWarnsOfLoweredDefault(t *testing.T) {
+	t.Parallel()
+	d := startPostgres(t)
+	d.exec(t, "CREATE ROLE hasty SUPERUSER LOGIN; ALTER ROLE hasty SET synchronous_commit = off")
+	for params, want := range map[string]bool{
+		"":                                  false,
+		"&synchronous_commit=off":           true,
+		"&synchronous_commit=local":         false, // there is no standby
+		"&user=hasty":                       true,
+		"&user=hasty&synchronous_commit=on": false,
+	} {
+		var log strings.Builder
+		check(t, open(t, d.url+params, locker.Config{Logger: slog.New(slog.NewTextHandler(&log, nil))}).Close())
+		if got := strings.Contains(log.String(), "two holders"); got != want {
+			t.Errorf("with %q: warned = %v, want %v", params, got, want)
+		}
 	}
 }

@@ -1,6 +1,9 @@
 package sqlbackend
 
-import "context"
+import (
+	"context"
+	"database/sql"
+)
 
 // Store exposes the table to tests.
 type Store = store
@@ -15,3 +18,6 @@ func (b *Backend) QueryValue(ctx context.Context, statement string) (string, err
 	}
 	return rows[0][0], err
 }
+
+// DB returns the Backend's pool.
+func (b *Backend) DB() *sql.DB { return b.store.pool.db }

@@ -77,7 +77,8 @@ func recordMySQL(ctx context.Context, tx *sql.Tx, key string, token int64) (high
 		return 0, err
 	}
 	// A plain SELECT would read the transaction's snapshot, which may predate the next holder.
-	const read = `SELECT token FROM locker_guards WHERE lock_key = ? FOR UPDATE`
+	// A table that has lost its primary key has several rows for a key.
+	const read = `SELECT MAX(token) FROM locker_guards WHERE lock_key = ? FOR UPDATE`
 	err = tx.QueryRowContext(ctx, read, []byte(key)).Scan(&highest)
 	return highest, err
 }

@@ -40,6 +40,7 @@ type pool struct {
 	activity string // the statement that lists those
 
 	followsDefault atomic.Bool // see stopWaitingForStandby
+	maySetLevel    atomic.Bool // see atReadCommitted
 
 	mu      sync.Mutex
 	sent    map[*flight]time.Time // when each was sent, or last seen on the server
@@ -103,10 +104,19 @@ type session struct {
 	ctx  context.Context
 	conn *sql.Conn
 	tag  string
+
+	explicitTx bool // each statement goes through transact
 }
 
 // exec executes a statement and returns the number of rows that it changed.
-func (s session) exec(statement string, args ...any) (int64, error) {
+func (s session) exec(statement string, args ...any) (changed int64, err error) {
+	if s.explicitTx {
+		err = s.transact(func(tx session) (err error) {
+			changed, err = tx.exec(statement, args...)
+			return err
+		})
+		return changed, err
+	}
 	result, err := s.conn.ExecContext(s.ctx, s.tag+statement, args...)
 	if err != nil {
 		return 0, err
@@ -116,6 +126,9 @@ func (s session) exec(statement string, args ...any) (int64, error) {
 
 // query executes a statement and calls scan for each row.
 func (s session) query(scan func(*sql.Rows) error, statement string, args ...any) error {
+	if s.explicitTx {
+		return s.transact(func(tx session) error { return tx.query(scan, statement, args...) })
+	}
 	rows, err := s.conn.QueryContext(s.ctx, s.tag+statement, args...)
 	if err != nil {
 		return err
@@ -173,8 +186,13 @@ func run[T any](ctx context.Context, p *pool, priority priority, send func(sessi
 		spareConns += p.db.Stats().Idle
 	}
 	unknown := false // a try may have had an effect
+	setLevel := false
 	for {
-		result, sent, err := try(ctx, p, priority, send)
+		next := send
+		if setLevel {
+			next = atReadCommitted(send)
+		}
+		result, sent, err := try(ctx, p, priority, next)
 		if err == nil {
 			return result, nil
 		}
@@ -187,6 +205,13 @@ func run[T any](ctx context.Context, p *pool, priority priority, send func(sessi
 		case !sent, ctx.Err() != nil: // there was no connection, or the caller has left
 		case kind == pgerr.RolledBack && rollbacksLeft > 0:
 			rollbacksLeft--
+			if isSerializationFailure(err) {
+				setLevel = p.maySetLevel.Load()
+			}
+			continue
+		case setLevel && refusesTransactions(err):
+			p.maySetLevel.Store(false)
+			setLevel = false
 			continue
 		case isLockTimeout(err) && mayWaitAgain:
 			mayWaitAgain = false
@@ -231,7 +256,7 @@ func try[T any](ctx context.Context, p *pool, priority priority, send func(sessi
 		if callerWaits {
 			f := &flight{tag: p.tagFor(conn, slot), sent: time.Now(), abort: abort}
 			untrack := p.track(f)
-			result, err = send(session{detached, conn, f.tag})
+			result, err = send(session{ctx: detached, conn: conn, tag: f.tag})
 			untrack()
 		}
 		if err != nil && detached.Err() != nil {
@@ -257,13 +282,23 @@ func try[T any](ctx context.Context, p *pool, priority priority, send func(sessi
 // so that a statement that is prepared there keeps its text.
 func (p *pool) tagFor(conn *sql.Conn, slot int) string {
 	id := strconv.Itoa(slot)
-	_ = conn.Raw(func(driverConn any) error { // if conn is closed, the statement says so
-		if numbered, ok := driverConn.(interface{ Number() int64 }); ok {
-			id = "c" + strconv.FormatInt(numbered.Number(), 10)
+	withDriverConn(conn, func(c interface{ Number() int64 }) { id = "c" + strconv.FormatInt(c.Number(), 10) })
+	return p.tag + id + " */ "
+}
+
+// withDriverConn calls f if the driver's connection is a T, and reports whether it is.
+func withDriverConn[T any](conn *sql.Conn, f func(T)) (found bool) {
+	_ = conn.Raw(func(driverConn any) error { // if conn is closed, the next statement says so
+		if wrapper, ok := driverConn.(interface{ Unwrap() driver.Conn }); ok {
+			driverConn = wrapper.Unwrap()
+		}
+		if c, ok := driverConn.(T); ok {
+			found = true
+			f(c)
 		}
 		return nil
 	})
-	return p.tag + id + " */ "
+	return found
 }
 
 // take waits for a slot. A write of a record first waits for one of recordSlots.

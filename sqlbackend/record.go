@@ -108,6 +108,9 @@ func (s session) record(key, statement string, args ...any) (locker.Record, erro
 }
 
 func (s *store) ClaimRecord(ctx context.Context, key string, token uint64) (locker.Record, error) {
+	if err := s.checkRecordsKey(ctx); err != nil {
+		return locker.Record{}, err
+	}
 	claim := func(c session) (locker.Record, error) {
 		if s.sql.numbered {
 			return c.record(key, s.records.Claim, s.sql.name, []byte(key), int64(token))
@@ -123,7 +126,7 @@ func (s *store) ClaimRecord(ctx context.Context, key string, token uint64) (lock
 	}
 	rec, err := trusted(ctx, s, recording, claim)
 	if classify(err) == pgerr.MissingTable && s.mayCreate {
-		createErr := s.createTable(ctx, s.records.Create)
+		createErr := s.createTable(ctx, s.records.table, s.records.Create)
 		rec, err = trusted(ctx, s, recording, claim)
 		if err != nil && createErr != nil {
 			err = createErr

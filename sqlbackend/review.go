@@ -8,6 +8,7 @@ import (
 	"github.com/locker/locker"
 	"github.com/locker/locker/internal/backend"
 	"github.com/locker/locker/internal/backend/pgerr"
+	"github.com/locker/locker/internal/backend/pgpublication"
 )
 
 // Review implements [locker.Reviewer].
@@ -61,6 +62,18 @@ func (s *store) review(ctx context.Context) ([]locker.Finding, error) {
 			Topic: "guards", Severity: locker.SeverityWarning,
 			Message: "several schemas have a table locker_guards: roles with different search paths do not fence each other",
 		})
+	}
+	if s.postgresSays(ctx, pgpublication.Covers(s.sql.table)) {
+		findings = append(findings, pgpublication.Finding(s.sql.create, s.records.Create, PostgresGuardTable))
+	}
+	_, leasesErr := s.uniqueKey(ctx, s.sql.table, "lock_key")
+	_, recordsErr := s.uniqueKey(ctx, s.records.table, "scope", "lock_key")
+	for _, err := range []error{leasesErr, recordsErr} {
+		if errors.Is(err, errNoKey) {
+			findings = append(findings, locker.Finding{Topic: "schema", Severity: locker.SeverityUnsafe, Message: err.Error()})
+		} else if err != nil {
+			return nil, err
+		}
 	}
 	return findings, nil
 }

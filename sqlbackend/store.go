@@ -5,8 +5,10 @@ import (
 	"crypto/rand"
 	"database/sql"
 	"fmt"
+	"log/slog"
 	"math/bits"
 	"slices"
+	"sync/atomic"
 	"time"
 
 	"github.com/locker/locker/casbackend"
@@ -24,6 +26,9 @@ type store struct {
 	sql       statements
 	records   recordSQL
 	mayCreate bool // tables
+	logger    *slog.Logger
+
+	recordsChecked atomic.Bool // by checkRecordsKey
 
 	grants     grants
 	durability durability

@@ -102,7 +102,7 @@ func (p *pool) probe(ctx context.Context) (running []string, err error) {
 	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
 	defer cancel()
 	self := p.tag + "probe */ "
-	rows, err := session{ctx, conn, self}.texts(p.activity)
+	rows, err := session{ctx: ctx, conn: conn, tag: self}.texts(p.activity)
 	unreachable := ctx.Err() != nil || classify(err).Outage()
 	if err != nil && unreachable {
 		return nil, err
@@ -112,7 +112,7 @@ func (p *pool) probe(ctx context.Context) (running []string, err error) {
 		return nil, errBlind
 	}
 	if p.followsDefault.Load() {
-		_, _ = session{ctx, conn, self}.texts(stopWaitingForStandby, p.tag) // the next probe tries again
+		_, _ = session{ctx: ctx, conn: conn, tag: self}.texts(stopWaitingForStandby, p.tag) // the next probe tries again
 	}
 	return running, nil
 }

@@ -2,6 +2,7 @@ package mysql
 
 import (
 	"cmp"
+	"context"
 	"crypto/tls"
 	"crypto/x509"
 	"errors"
@@ -65,7 +66,7 @@ func (p *tlsParams) setMode(value string) error {
 	return nil
 }
 
-func (p *tlsParams) apply(config *driver.Config) (err error) {
+func (p *tlsParams) apply(config *driver.Config) error {
 	if p.mode != "" {
 		if config.TLSConfig != "" {
 			return errors.New("URL parameters tls and ssl-mode cannot be combined")
@@ -73,17 +74,31 @@ func (p *tlsParams) apply(config *driver.Config) (err error) {
 		config.TLSConfig = sslModes[p.mode]
 	}
 	config.TLS = nil // the driver derives it again, now for the right host
-	if p.files != (urlparam.TLS{}) {
-		config.AllowFallbackToPlaintext = false
-		config.TLS, err = p.files.Config()
+	if p.mode == "VERIFY_CA" && p.files.CA == "" {
+		return errors.New("ssl-mode=VERIFY_CA needs the URL parameter ca")
 	}
-	if err == nil && p.mode == "VERIFY_CA" {
-		if p.files.CA == "" {
-			return errors.New("ssl-mode=VERIFY_CA needs the URL parameter ca")
+	if p.files == (urlparam.TLS{}) {
+		return nil
+	}
+	current, err := p.files.Reloader()
+	if err != nil {
+		return err
+	}
+	load := func() *tls.Config {
+		loaded := current()
+		if p.mode == "VERIFY_CA" {
+			ignoreHostName(loaded)
 		}
-		ignoreHostName(config.TLS)
+		return loaded
 	}
-	return err
+	config.AllowFallbackToPlaintext = false
+	config.TLS = load()
+	return config.Apply(driver.BeforeConnect(func(_ context.Context, next *driver.Config) error {
+		serverName := next.TLS.ServerName // the driver has filled in the default
+		next.TLS = load()
+		next.TLS.ServerName = serverName
+		return nil
+	}))
 }
 
 // ignoreHostName verifies only the chain, because the certificates that MySQL generates name no host.

@@ -16,6 +16,7 @@ import (
 	"github.com/jackc/pgx/v5/stdlib"
 
 	"github.com/locker/locker/internal/backend"
+	"github.com/locker/locker/internal/backend/pgurl"
 	"github.com/locker/locker/sqlbackend/internal/opener"
 )
 
@@ -65,9 +66,10 @@ func newConnector(config pgx.ConnConfig) *connector {
 		timeout = hostTimeout
 	}
 	never := func(context.Context, stdlib.ShouldPingParams) bool { return false }
+	reloadTLS := stdlib.OptionBeforeConnect(pgurl.ReloadTLS(&config))
 	for _, host := range hosts {
 		host.ConnectTimeout = cmp.Or(host.ConnectTimeout, timeout)
-		c.hosts = append(c.hosts, stdlib.GetConnector(host, stdlib.OptionShouldPing(never), stdlib.OptionAfterConnect(c.setUp)))
+		c.hosts = append(c.hosts, stdlib.GetConnector(host, reloadTLS, stdlib.OptionShouldPing(never), stdlib.OptionAfterConnect(c.setUp)))
 	}
 	return c
 }
@@ -126,11 +128,11 @@ func (c *connector) wrap(conn driver.Conn) driver.Conn {
 	switch {
 	case ok && c.direct.Load():
 		return &preparingConn{
-			Conn: plain, number: c.numbered.Add(1), unprepared: &c.unprepared,
+			batchConn: batchConn{Conn: plain}, number: c.numbered.Add(1), unprepared: &c.unprepared,
 			uses: map[string]int{}, names: map[string]string{},
 		}
 	case ok && c.limitLockWait:
-		return pooledConn{plain}
+		return &pooledConn{batchConn{Conn: plain}}
 	}
 	return conn
 }

@@ -15,7 +15,20 @@ import (
 
 // pooledConn is a connection to a pooler, whose sessions are shared with the application. It sets
 // lock_timeout for each statement, in the same transaction and round trip.
-type pooledConn struct{ *stdlib.Conn }
+type pooledConn struct{ batchConn }
+
+// batchConn is a connection that can send settings together with a statement.
+type batchConn struct {
+	*stdlib.Conn
+	readCommitted bool
+}
+
+// UseReadCommitted overrides the session's isolation level for each later statement.
+func (c *batchConn) UseReadCommitted() { c.readCommitted = true }
+
+// setReadCommitted lasts for one transaction. SET TRANSACTION would do the same, but without a BEGIN
+// the server logs a warning for it.
+const setReadCommitted = "SET transaction_isolation = 'read committed'"
 
 var (
 	lockWaitMillis = strconv.FormatInt(opener.LockWait.Milliseconds(), 10)
@@ -24,31 +37,36 @@ var (
 
 var leadingComment = regexp.MustCompile(`^/\*.*?\*/ `)
 
-func (c pooledConn) ExecContext(ctx context.Context, query string, args []driver.NamedValue) (driver.Result, error) {
+func (c *pooledConn) ExecContext(ctx context.Context, query string, args []driver.NamedValue) (driver.Result, error) {
 	r, err := c.send(ctx, query, args)
 	return driver.RowsAffected(r.changed), err
 }
 
-func (c pooledConn) QueryContext(ctx context.Context, query string, args []driver.NamedValue) (driver.Rows, error) {
+func (c *pooledConn) QueryContext(ctx context.Context, query string, args []driver.NamedValue) (driver.Rows, error) {
 	return c.send(ctx, query, args)
 }
 
-func (c pooledConn) send(ctx context.Context, query string, args []driver.NamedValue) (*result, error) {
+func (c *pooledConn) send(ctx context.Context, query string, args []driver.NamedValue) (*result, error) {
 	// The simple protocol joins a batch into one text, which must start with the statement's tag.
-	return sendAfter(ctx, c.Conn.Conn(), leadingComment.FindString(query)+limitLockWait, query, args)
+	return c.sendAfter(ctx, leadingComment.FindString(query)+limitLockWait, query, args)
 }
 
-// sendAfter sends setUp and then query, in one transaction and one round trip.
-func sendAfter(ctx context.Context, conn *pgx.Conn, setUp, query string, args []driver.NamedValue) (*result, error) {
+// sendAfter sends setUp, if any, and then query, in one transaction and one round trip.
+func (c *batchConn) sendAfter(ctx context.Context, setUp, query string, args []driver.NamedValue) (*result, error) {
 	values := make([]any, len(args))
 	for i, arg := range args {
 		values[i] = arg.Value
 	}
 	var batch pgx.Batch
 	r := new(result)
-	batch.Queue(setUp)
+	if c.readCommitted {
+		batch.Queue(leadingComment.FindString(query) + setReadCommitted)
+	}
+	if setUp != "" {
+		batch.Queue(setUp)
+	}
 	batch.Queue(query, values...).Query(r.read)
-	return r, conn.SendBatch(ctx, &batch).Close()
+	return r, c.Conn.Conn().SendBatch(ctx, &batch).Close()
 }
 
 // result is a complete reply.

@@ -9,7 +9,6 @@ import (
 	"sync/atomic"
 
 	"github.com/jackc/pgx/v5"
-	"github.com/jackc/pgx/v5/stdlib"
 
 	"github.com/locker/locker/internal/backend"
 	"github.com/locker/locker/internal/backend/pgerr"
@@ -18,7 +17,7 @@ import (
 // preparingConn is a connection to the server itself. It prepares the statements that take and release
 // a lock, because planning them takes longer than running them.
 type preparingConn struct {
-	*stdlib.Conn
+	batchConn
 	number     int64
 	unprepared *atomic.Bool // shared by the pool, and set for good when preparing has failed
 
@@ -44,11 +43,7 @@ var errPooler = errors.New("the connection leads to a pooler")
 func (c *preparingConn) Number() int64 { return c.number }
 
 func (c *preparingConn) ExecContext(ctx context.Context, query string, args []driver.NamedValue) (driver.Result, error) {
-	prepare := c.countUse(query)
-	if !prepare {
-		return c.Conn.ExecContext(ctx, query, args)
-	}
-	r, err := c.sendPrepared(ctx, query, args)
+	r, err := c.send(ctx, query, args)
 	if errors.Is(err, errors.ErrUnsupported) {
 		return c.Conn.ExecContext(ctx, query, args)
 	}
@@ -56,15 +51,23 @@ func (c *preparingConn) ExecContext(ctx context.Context, query string, args []dr
 }
 
 func (c *preparingConn) QueryContext(ctx context.Context, query string, args []driver.NamedValue) (driver.Rows, error) {
-	prepare := c.countUse(query)
-	if !prepare {
-		return c.Conn.QueryContext(ctx, query, args)
-	}
-	r, err := c.sendPrepared(ctx, query, args)
+	r, err := c.send(ctx, query, args)
 	if errors.Is(err, errors.ErrUnsupported) {
 		return c.Conn.QueryContext(ctx, query, args)
 	}
 	return r, err
+}
+
+// send returns errors.ErrUnsupported if it leaves the statement to the driver.
+func (c *preparingConn) send(ctx context.Context, query string, args []driver.NamedValue) (*result, error) {
+	prepare := c.countUse(query)
+	switch {
+	case prepare:
+		return c.sendPrepared(ctx, query, args)
+	case c.readCommitted:
+		return c.sendAfter(ctx, "", query, args)
+	}
+	return nil, errors.ErrUnsupported
 }
 
 // countUse counts a use of the statement, and reports whether it should be sent as a prepared one.
@@ -84,7 +87,7 @@ func (c *preparingConn) sendPrepared(ctx context.Context, query string, args []d
 		}
 		return c.stopPreparing()
 	}
-	r, err := sendAfter(ctx, c.Conn.Conn(), c.names[useIndex], c.names[query], args)
+	r, err := c.sendAfter(ctx, c.names[useIndex], c.names[query], args)
 	sessionChanged := pgerr.Classify(err) == pgerr.PreparedStatement
 	columnChanged := pgerr.Code(err) == "0A000" // cached plan must not change result type
 	if sessionChanged || columnChanged {

@@ -45,7 +45,7 @@ func New(logger *slog.Logger) (*Settings, urlparam.Set) {
 
 // Open returns a backend with a pool of its own.
 func (s *Settings) Open(ctx context.Context, connector driver.Connector, dialect sqlbackend.Dialect) (locker.Locker, error) {
-	db := sql.OpenDB(connector)
+	db := sql.OpenDB(&spareConnector{Connector: connector})
 	db.SetMaxOpenConns(s.maxConns)
 	db.SetMaxIdleConns(s.maxConns)
 	db.SetConnMaxIdleTime(maxIdleTime)

@@ -1,0 +1,36 @@
+package casbackend
+
+import (
+	"testing"
+	"time"
+
+	"github.com/locker/locker/internal/faketime"
+)
+
+func TestSlowReplyIsForgotten(t *testing.T) {
+	faketime.Test(t, func(t *testing.T) {
+		s := stalls{slowest: time.Minute, slowestAt: time.Now()}
+		for _, want := range []time.Duration{maxPatience, minPatience} {
+			time.Sleep(latencyMemory)
+			if got := s.patience(); got != want {
+				t.Errorf("patience = %v, want %v", got, want)
+			}
+		}
+	})
+}
+
+func TestSenderIsRememberedForItsLifetime(t *testing.T) {
+	faketime.Test(t, func(t *testing.T) {
+		senders := recent[string]{lifetime: senderLifetime}
+		for range 10 { // at different points of a generation
+			time.Sleep(senderLifetime / 7)
+			senders.put("id", "sender")
+			for _, want := range []bool{true, false} {
+				time.Sleep(senderLifetime)
+				if _, got := senders.get("id"); got != want {
+					t.Fatalf("remembered = %v, want %v", got, want)
+				}
+			}
+		}
+	})
+}

@@ -1,6 +1,7 @@
 package locker
 
 import (
+	"context"
 	"time"
 
 	"github.com/locker/locker/internal/pace"
@@ -40,15 +41,20 @@ func (s *settings) newAttempts(wait, validFor time.Duration) attempts {
 	}
 }
 
-// begin returns the limit for the next attempt. If short ones keep timing out, the cause is the
-// server, and more of them would only add load.
-func (a *attempts) begin() time.Duration {
+// begin returns the limit for the next attempt. If short ones keep timing out, the cause is probably
+// the server, and more of them would only add load. In case it is the network, a long attempt leaves
+// time for two short ones.
+func (a *attempts) begin(ctx context.Context) time.Duration {
 	a.sent = time.Now()
-	limit := a.short
-	if a.timeouts >= attemptsPerTimeout-1 {
-		limit = a.long
+	left := a.deadline.Sub(a.sent)
+	limit := min(a.short, left)
+	if a.timeouts < attemptsPerTimeout-1 {
+		return limit
 	}
-	return min(limit, a.deadline.Sub(a.sent))
+	if end, ok := ctx.Deadline(); ok {
+		left = min(left, end.Sub(a.sent))
+	}
+	return max(limit, min(a.long, left-2*a.short))
 }
 
 // retryAfter records that the attempt has failed, and reports whether another may follow after delay.

@@ -42,7 +42,7 @@ const maxTransferErrors = 3
 func repeatTransfer(ctx context.Context, tries attempts, transfer func(context.Context) error) error {
 	otherErrors := 0
 	for retries := 0; ; retries++ {
-		call := within(ctx, nil, tries.begin())
+		call := within(ctx, nil, tries.begin(ctx))
 		err := transfer(call)
 		call.end()
 		if isFinalResult(err) {

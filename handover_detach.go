@@ -109,7 +109,7 @@ func (l *Lock) withdrawTicket(ctx context.Context, to Request) {
 		switch {
 		case isFinalResult(err):
 		case errors.Is(markSilence(err), ErrUnavailable) && c.ctx.Err() == nil && time.Now().Before(expires):
-			c.cleanups.add(l.ctx, class, s.releaseTimeout, withdraw)
+			c.cleanups.add(l.ctx, class, max(s.releaseTimeout, s.stallTimeout), withdraw) // the server may be slow
 		default:
 			s.logger.WarnContext(ctx, "could not withdraw a failed detach; the key may stay locked",
 				"key", to.Key, "token", l.Token(), "for", to.TTL, "error", err)

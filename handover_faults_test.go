@@ -11,7 +11,7 @@ import (
 )
 
 func TestHandoverAndReleaseOnASlowServer(t *testing.T) {
-	for _, roundTrip := range seconds(2, 4, 9) {
+	for _, roundTrip := range seconds(2, 4, 7) {
 		bubble(t, func(t *testing.T) {
 			s := newSpy(t)
 			c := newClient(t, transferring{s}, locker.WithTTL(time.Minute))
@@ -21,6 +21,20 @@ func TestHandoverAndReleaseOnASlowServer(t *testing.T) {
 			matches(t, l.Release(t.Context()), nil)
 			equal(t, "transfers", len(s.seen("transfer")), 6)
 			equal(t, "releases", len(s.seen("release")), 3)
+		})
+	}
+}
+
+func TestAttachUsesItsWholeWait(t *testing.T) {
+	for _, wait := range seconds(10, 20, 30, 60) {
+		bubble(t, func(t *testing.T) {
+			s, c := setupTransfers(t)
+			ticket := detach(t, acquire(t, c), time.Hour)
+			s.on("transfer", always(hung))
+			time.AfterFunc(wait-4*time.Second, func() { s.on("transfer", always(delivered)) })
+			ctx, cancel := context.WithTimeout(t.Context(), wait)
+			defer cancel()
+			matches(t, c.DoAttached(ctx, ticket, noWork, locker.WithWait(locker.NoLimit)), nil)
 		})
 	}
 }
@@ -56,7 +70,7 @@ func TestFailedDetachFreesTheKeyAfterALongOutage(t *testing.T) {
 		isOutage(t, err)
 		s.at(time.Minute)
 		s.on("release", always(delivered))
-		s.at(time.Minute + 5*time.Second)
+		s.at(time.Minute + 15*time.Second)
 		equal(t, "locks left", len(s.store.Holdings()), 0)
 	})
 }

@@ -153,7 +153,7 @@ func (c *Client) releaseLease(ctx context.Context, lease Lease, s *settings) err
 func (c *Client) repeatRelease(ctx context.Context, lease Lease, tries attempts, s *settings) error {
 	backoff := pace.Backoff{Min: s.releaseTimeout / firstRetryDivisor, Max: s.releaseTimeout / lastRetryDivisor}
 	for retries := 0; ; retries++ {
-		call, cancel := context.WithTimeout(ctx, tries.begin())
+		call, cancel := context.WithTimeout(ctx, tries.begin(ctx))
 		err := c.locker.Release(call, lease)
 		cancel()
 		if retries > 0 && errors.Is(err, ErrLost) {

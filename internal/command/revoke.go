@@ -29,16 +29,17 @@ func revoke(ctx context.Context, l locker.Locker, find finder, limit time.Durati
 	r := revocation{locker: l, find: find}
 	began, replied := time.Now(), time.Now()
 	for ctx.Err() == nil {
-		err := r.advance(ctx)
+		free, err := r.advance(ctx)
+		givesUp := err != nil || time.Since(began) > limit
 		switch {
-		case errors.Is(err, locker.ErrLost) && r.found:
+		case free:
 			return nil
 		case isOutage(err) && time.Since(replied) < outageWait:
-		case err != nil && !r.revoked:
-			return err
-		case r.revoked && (err != nil || time.Since(began) > limit):
+		case r.revoked && givesUp:
 			printMessage("the lock is revoked, and the key frees itself within %s", shortDuration(time.Until(r.expires)))
 			return nil
+		case err != nil:
+			return err
 		default:
 			replied = time.Now()
 		}
@@ -57,24 +58,27 @@ type revocation struct {
 	expires time.Time // of its lease, at the latest look
 }
 
-// advance looks at the grant, and takes it from its holder if it still has one. It returns ErrLost
-// once the grant has ended.
+// advance looks at the grant, and takes it from its holder if it still has one. It reports whether
+// the grant has ended since the first look.
 //
 // The lease is transferred and not broken, so the key stays locked until it would have expired. The
 // holder's process can free it sooner; see freeRevoked.
-func (r *revocation) advance(ctx context.Context) error {
+func (r *revocation) advance(ctx context.Context) (free bool, err error) {
 	ctx, cancel := context.WithTimeout(ctx, serverTimeout)
 	defer cancel()
 	held, err := r.find(ctx)
+	if errors.Is(err, locker.ErrLost) && r.found {
+		return true, nil
+	}
 	if err != nil {
-		return err
+		return false, err
 	}
 	id := ticket.ID(held.ID)
 	r.found = true
 	r.expires = time.Now().Add(held.Remaining)
 	r.revoked = id.IsRevoked()
 	if r.revoked {
-		return nil
+		return false, nil
 	}
 
 	from := locker.Lease{Key: held.Key, ID: held.ID, Token: held.Token}
@@ -84,16 +88,14 @@ func (r *revocation) advance(ctx context.Context) error {
 	to := locker.Request{Key: held.Key, ID: string(id.NextRevoked()), Holder: held.Holder, TTL: revokedTTL, NoWait: true, NoExtend: true}
 	transferer, _ := locker.As[locker.Transferer](r.locker)
 	lease, err := transferer.Transfer(ctx, from, to)
-	switch {
-	case errors.Is(err, locker.ErrLost): // a step may have begun or ended, which the next look shows
-		return nil
-	case err == nil && id.IsDetached(): // no work runs under it
+	if err == nil && id.IsDetached() { // no work runs under it
 		err = r.locker.Release(ctx, lease)
-		if err == nil {
-			err = locker.ErrLost
-		}
+		free = err == nil
 	}
-	return err
+	if errors.Is(err, locker.ErrLost) { // a step may have begun or ended, which the next look shows
+		return false, nil
+	}
+	return free, err
 }
 
 // freeRevoked frees the keys that revoke has kept locked for this run, whose child has exited. It

@@ -100,9 +100,7 @@ func (j *job) runStep(ctx context.Context, client *locker.Client, held locker.Ho
 	stopSignals := func() {}
 	err := client.DoAttached(ctx, locker.Ticket(current.String()), func(ctx context.Context, lock *locker.Lock) error {
 		result = work(ctx, map[string]*locker.Lock{j.key: lock})
-		stopSignals = j.handleSignals(func(err error) { // an outage can hold the step up for all of --wait
-			time.AfterFunc(keepAfterSignal, func() { os.Exit(exitCode(err)) })
-		})
+		stopSignals = j.exitAfterSignal(keepAfterSignal) // an outage can hold the step up for all of --wait
 		return errStepEnded
 	}, locker.WithKeepTicket(rest))
 	stopSignals()

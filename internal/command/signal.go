@@ -6,6 +6,9 @@ import (
 	"os"
 	"os/signal"
 	"syscall"
+	"time"
+
+	"github.com/locker/locker/internal/pace"
 )
 
 // signalError ends the program with the signal that killed the child or interrupted a wait.
@@ -47,6 +50,17 @@ func interruptedBy(ctx context.Context) error {
 func (j *job) handleSignals(interrupt func(error)) (stop func()) {
 	return background(func(ctx context.Context) {
 		j.signals.Handle(ctx, func(s syscall.Signal) { interrupt(signalError{signal: s}) })
+	})
+}
+
+// exitAfterSignal ends the program if stop is not called within grace of a fatal signal.
+func (j *job) exitAfterSignal(grace time.Duration) (stop func()) {
+	return background(func(ctx context.Context) {
+		j.signals.Handle(ctx, func(s syscall.Signal) {
+			if pace.Sleep(ctx, grace) {
+				os.Exit(exitCode(signalError{signal: s}))
+			}
+		})
 	})
 }
 

@@ -81,7 +81,7 @@ var importRules = map[string][]string{
 		"github.com/redis/go-redis/v9", "go.etcd.io/etcd/client/v3", "github.com/jackc/pgx/v5",
 	},
 
-	"internal/compat/workload": {".", "job", "casbackend", "membackend"},
+	"internal/compat/workload": {".", "job", "casbackend", "membackend", "internal/faketime"},
 
 	"internal/servertest": {
 		".", "conformance", "redisbackend", "etcdbackend", "pgbackend",

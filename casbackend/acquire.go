@@ -183,7 +183,7 @@ func (a *acquisition) decide(ctx context.Context, lease *locker.Lease, e Entry) 
 // noteGrant records what a grant means for the turns of this Backend and of others.
 func (a *acquisition) noteGrant(lease *locker.Lease, took time.Duration) {
 	state := lease.State.(lastWrite)
-	state.turn = a.turnOf(*lease, a.seen.Token)
+	state.turn = a.turnOf(*lease, a.seen.Token, time.Now().Add(-took))
 	state.granted = time.Now()
 	state.grantTook = took
 	lease.State = state

@@ -26,6 +26,7 @@ func (b *Backend) turnLength() time.Duration { return pollsPerTurn * b.opts.Poll
 type turn struct {
 	firstToken  uint64
 	held        time.Duration // by all its grants that have ended
+	idle        time.Duration // between its grants, while nobody asked for the key
 	longestHold time.Duration
 	cutShort    int // how many grants came after it was over
 }
@@ -34,6 +35,9 @@ type turn struct {
 func (b *Backend) isOver(t turn) bool {
 	return t.held+t.longestHold/2 >= b.turnLength()-b.opts.PollInterval
 }
+
+// hasGaps reports whether the key was free so often that other processes need no pause.
+func (t turn) hasGaps() bool { return t.idle >= t.held/3 }
 
 // lastRelease is this Backend's latest release of a key.
 type lastRelease struct {
@@ -64,7 +68,7 @@ func (a *acquisition) giveWay(ctx context.Context) {
 		last := a.recentRelease(a.req.Key)
 		a.follows = last
 		switch {
-		case last == nil, !a.isOver(last.turn):
+		case last == nil, !a.isOver(last.turn), last.hasGaps():
 			return 0
 		case last.demanded:
 			return a.timeToSpare(ctx)
@@ -77,19 +81,24 @@ func (a *acquisition) giveWay(ctx context.Context) {
 	})
 }
 
-// turnOf returns the turn of a grant that has replaced the one with the previous token.
-func (a *acquisition) turnOf(lease locker.Lease, previous uint64) turn {
+// turnOf returns the turn of a grant, requested at sent, that has replaced the previous token.
+func (a *acquisition) turnOf(lease locker.Lease, previous uint64, sent time.Time) turn {
 	last := a.follows
 	if last == nil || last.token != previous { // the release may have begun after giveWay
 		last = a.recentRelease(lease.Key)
 	}
 	retaken := last != nil && last.token == previous // nobody has held the key since that release
-	if !retaken || last.cutShort == maxCutShort {
+	if !retaken {
 		return turn{firstToken: lease.Token}
 	}
 	t := last.turn
 	if a.isOver(t) {
+		if t.hasGaps() || t.cutShort == maxCutShort {
+			return turn{firstToken: lease.Token}
+		}
 		t.cutShort++
+	} else if ended := last.ended.Load(); ended != nil {
+		t.idle += max(0, sent.Sub(*ended))
 	}
 	return t
 }

@@ -140,6 +140,31 @@ func loneCells() (cells []cell) {
 	return cells
 }
 
+// arrivalCells start calls at random times in one process, as requests to a service do.
+func arrivalCells() (cells []cell) {
+	for _, c := range []caller{
+		{hold: 5 * ms, try: true},
+		{hold: 5 * ms, wait: 30 * ms},
+		{hold: 20 * ms, wait: 100 * ms},
+		{hold: 20 * ms, timeout: 300 * ms},
+	} {
+		for _, meanGap := range []time.Duration{40 * ms, 80 * ms} {
+			cells = append(cells, cell{fmt.Sprintf("arrivals/polling/%v/every=%v", c, meanGap), func(t *testing.T) *process {
+				p := start(t, polling.new())
+				gaps := rand.New(rand.NewPCG(3, 0))
+				var calls sync.WaitGroup
+				for i := range uint64(3000) {
+					time.Sleep(time.Duration(gaps.ExpFloat64() * float64(meanGap)))
+					calls.Go(func() { c.call(t.Context(), p, rand.New(rand.NewPCG(4, i))) })
+				}
+				calls.Wait()
+				return p
+			}})
+		}
+	}
+	return cells
+}
+
 // rivalCells count the calls of a process while another one keeps retaking the key.
 func rivalCells() (cells []cell) {
 	for _, kind := range []serverKind{memory, polling} {
@@ -148,6 +173,7 @@ func rivalCells() (cells []cell) {
 			{hold: 500 * ms, try: true},
 			{hold: 500 * ms, wait: 200 * ms},
 			{hold: time.Second, rest: 50 * ms},
+			{hold: 300 * ms, rest: 120 * ms},
 			{hold: 2 * time.Second},
 			{hold: 4 * time.Second, noHeartbeat: true},
 			{hold: 30 * time.Second},

@@ -11,9 +11,9 @@ import (
 	"slices"
 	"sync"
 	"testing"
-	"testing/synctest"
 
 	"github.com/locker/locker"
+	"github.com/locker/locker/internal/faketime"
 	"github.com/locker/locker/job"
 )
 
@@ -66,10 +66,10 @@ type cell struct {
 // Run runs each workload as a subtest, and returns the counts by the workload's name.
 func Run(t *testing.T) map[string]Counts {
 	results := make(map[string]Counts)
-	for _, c := range slices.Concat(loneCells(), rivalCells(), permitCells(), jobCells()) {
+	for _, c := range slices.Concat(loneCells(), arrivalCells(), rivalCells(), permitCells(), jobCells()) {
 		t.Run(c.name, func(t *testing.T) {
 			var p *process
-			synctest.Test(t, func(t *testing.T) { p = c.run(t) })
+			faketime.Test(t, func(t *testing.T) { p = c.run(t) })
 			results[c.name] = p.counts
 		})
 	}

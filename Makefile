@@ -64,7 +64,7 @@ test-long: setup-long ## run the quick and the long tests, without torture and c
 	$(if $(SHORT),CI=true LOCKER_TEST_LONG=1 go test -race -p 1 -run '$(SLOW_CHECKS)|$(VARIANTS)/^(token|exclusive)' \
 		./redisbackend ./etcdbackend ./pgbackend ./sqlbackend ./conformance/internal/checks)
 	CI=true LOCKER_TEST_LONG=1 go test -short -race -parallel 4 -tags locker_portable ./filebackend
-	CI=true LOCKER_TEST_LONG=1 go test -race -tags locker_portable -run TestMixedVersions/file ./internal/compat
+	CI=true LOCKER_TEST_LONG=1 go test -race -tags locker_portable -run TestMixedVersions/file ./internal/test/compat
 	CI=true LOCKER_TEST_LONG=1 PATH="$(CURDIR)/bin:$$PATH" go -C s3backend test -race -parallel 4 ./...
 	go -C lockerotel test -race ./...
 	go -C examples/recipes test -race ./...
@@ -111,8 +111,8 @@ model: ## run the Redlock model with 20,000 seeds
 mutate: ## run the conformance suite against mutants of three backends; FLAGS="-run httplock" selects some
 	go -C tools run ./mutate $(FLAGS)
 
-update: ## regenerate testdata/ and docs/command.md; review the diff
-	go test . -count=1 -run '^(TestAPI|TestModules)$$' -update
+update: ## regenerate the golden files and docs/command.md; review the diff
+	go test ./internal/test/repo -count=1 -run '^(TestAPI|TestModules)$$' -update
 	go test ./internal/command -count=1 -run '^TestDocument$$' -update
 
 bin/etcd: tools/etcd/go.mod tools/etcd/go.sum

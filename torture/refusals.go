@@ -10,7 +10,7 @@ import (
 
 	"github.com/locker/locker"
 	"github.com/locker/locker/conformance"
-	"github.com/locker/locker/internal/witness"
+	"github.com/locker/locker/internal/test/witness"
 )
 
 // refusals checks that the servers, which are healthy again, refuse no key that is free. During the

@@ -14,7 +14,7 @@ import (
 	"time"
 
 	"github.com/locker/locker/internal/pace"
-	"github.com/locker/locker/internal/witness"
+	"github.com/locker/locker/internal/test/witness"
 )
 
 // settings holds the values of the flags.

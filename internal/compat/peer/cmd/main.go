@@ -1,6 +1,0 @@
-// Command cmd runs a peer. The tests build it inside the released source tree.
-package main
-
-import "github.com/locker/locker/internal/compat/peer"
-
-func main() { peer.Main() }

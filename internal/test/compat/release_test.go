@@ -1,0 +1,88 @@
+package compat
+
+import (
+	"archive/zip"
+	"crypto/rand"
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"slices"
+	"testing"
+
+	"github.com/locker/locker/internal/servertest"
+)
+
+const repoRoot = "../../.."
+
+// A release is a commit whose API, command and stored data must keep working.
+type release struct {
+	commit string
+	format int    // of the stored data
+	tags   string // build tags for its command and its peer
+}
+
+var (
+	release1 = &release{commit: "2eec176188aaae0409340ab54ec6054b3d5d7eb7", format: 1, tags: "etcd,format1,noshared"}
+	release2 = &release{commit: "ccbf24b84ae84ecae7135206dc63c6c8edb16780", format: 2, tags: "noshared"}
+	release3 = &release{commit: "6cd1220f0a28308bdf2562c610075c8566159ee6", format: 3}
+	release4 = &release{commit: "aa30b7e540092d7d8afc8d558b750a5524aaa62f", format: 4}
+	releases = []*release{release1, release2, release3, release4}
+)
+
+func (r *release) String() string { return r.commit[:7] }
+
+// source returns a directory with the release's source. It is kept in the user's cache directory,
+// because Go's build cache goes by the path.
+func (r *release) source(t *testing.T) string {
+	t.Helper()
+	cache, err := os.UserCacheDir()
+	if err != nil {
+		cache = t.TempDir()
+	}
+	dir := filepath.Join(cache, "locker-compat", r.commit)
+	if _, err := os.Stat(dir); err == nil {
+		return dir
+	}
+	file := filepath.Join(t.TempDir(), "release.zip")
+	git := exec.CommandContext(t.Context(), "git", "-C", repoRoot, "archive", "-o", file, r.commit)
+	if out, err := git.CombinedOutput(); err != nil {
+		servertest.Skip(t, "history", fmt.Sprintf(
+			"cannot read commit %s (in a shallow clone, run git fetch --unshallow): %v: %s", r, err, out))
+	}
+	archive, err := zip.OpenReader(file)
+	must(t, err)
+	defer archive.Close()
+	temp := dir + "-" + rand.Text()
+	defer os.RemoveAll(temp)
+	must(t, os.CopyFS(temp, archive))
+	for _, own := range []string{"internal/compat", "internal/test/compat"} { // buildWith supplies today's
+		must(t, os.RemoveAll(filepath.Join(temp, own)))
+	}
+	if err := os.Rename(temp, dir); !errors.Is(err, fs.ErrExist) {
+		must(t, err)
+	}
+	return dir
+}
+
+// build compiles a main package of the module in dir and returns the path of the executable.
+func build(t *testing.T, dir, pkg string, flags ...string) string {
+	t.Helper()
+	program := filepath.Join(t.TempDir(), filepath.Base(pkg))
+	args := slices.Concat([]string{"build", "-C", dir, "-ldflags=-s", "-o", program}, flags, []string{pkg})
+	if out, err := goCommand(t, "go", args...).CombinedOutput(); err != nil {
+		t.Fatalf("build %s in %s: %v\n%s", pkg, dir, err, out)
+	}
+	return program
+}
+
+// goCommand prepares a Go tool to run without the caller's workspace and build flags.
+func goCommand(t *testing.T, name string, args ...string) *exec.Cmd {
+	cmd := exec.CommandContext(t.Context(), name, args...)
+	cmd.Env = append(os.Environ(), "GOWORK=off", "GOFLAGS=-mod=readonly -buildvcs=false")
+	return cmd
+}
+
+var must = servertest.Must

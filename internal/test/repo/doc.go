@@ -1,0 +1,3 @@
+// Package repo checks the repository itself: its API, imports, links and manual. The tests run in the
+// repository's root directory.
+package repo

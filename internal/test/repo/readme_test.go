@@ -1,0 +1,77 @@
+package repo_test
+
+import (
+	"os"
+	"path/filepath"
+	"regexp"
+	"strings"
+	"testing"
+)
+
+// TestSnippets checks that the manual's Go code is copied from examples that compile and run.
+func TestSnippets(t *testing.T) {
+	indent := regexp.MustCompile(`(?m)^\t+`)
+	goBlock := regexp.MustCompile("(?s)```go(\n.*?)```")
+	examples := indent.ReplaceAllString(readFiles(t, "example*_test.go", "*/example*_test.go", "examples/*/main.go", "examples/recipes/*.go"), "")
+
+	for _, page := range []string{"README.md", "docs/guide.md", "docs/services.md", "docs/jobs.md", "docs/migrating.md", "docs/kubernetes.md"} {
+		blocks := goBlock.FindAllStringSubmatch(readFiles(t, page), -1)
+		if len(blocks) == 0 {
+			t.Errorf("%s: found no Go code", page)
+		}
+		for _, block := range blocks {
+			if !strings.Contains(examples, indent.ReplaceAllString(block[1], "")) {
+				t.Errorf("%s: this code is in no example:%s", page, block[1])
+			}
+		}
+	}
+}
+
+func TestReadmeListsEveryPage(t *testing.T) {
+	readme := readFiles(t, "README.md")
+	for _, page := range globFiles(t, "docs/*.md") {
+		if !strings.Contains(readme, "("+filepath.ToSlash(page)+")") {
+			t.Errorf("README.md does not link to %s", page)
+		}
+	}
+}
+
+// TestGuarantees checks that the conformance checks named in docs/guarantees.md exist.
+func TestGuarantees(t *testing.T) {
+	_, section, _ := strings.Cut(readFiles(t, "docs/guarantees.md"), "## How this is tested")
+	names := regexp.MustCompile("`([a-z-]+)`").FindAllStringSubmatch(section, -1)
+	if len(names) == 0 {
+		t.Fatal("found no names of checks")
+	}
+	suite := readFiles(t, "conformance/internal/checks/*.go")
+	for _, name := range names {
+		if !strings.Contains(suite, `"`+name[1]+`"`) {
+			t.Errorf("the suite has no check %q", name[1])
+		}
+	}
+}
+
+// readFiles concatenates the files that match the patterns.
+func readFiles(t *testing.T, patterns ...string) string {
+	t.Helper()
+	var all strings.Builder
+	for _, pattern := range patterns {
+		for _, file := range globFiles(t, pattern) {
+			text, err := os.ReadFile(file)
+			if err != nil {
+				t.Fatal(err)
+			}
+			all.Write(text)
+		}
+	}
+	return all.String()
+}
+
+func globFiles(t *testing.T, pattern string) []string {
+	t.Helper()
+	files, err := filepath.Glob(pattern)
+	if len(files) == 0 {
+		t.Fatalf("no file matches %s (error: %v)", pattern, err)
+	}
+	return files
+}

@@ -1,0 +1,55 @@
+package routine
+
+import (
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/locker/locker/internal/servertest"
+	"github.com/locker/locker/internal/servertest/outagetest"
+)
+
+// outageRows names the backends' rows in docs/guarantees.md.
+var outageRows = map[string]string{
+	"redis":          "Redis, Redlock",
+	"redlock":        "Redis, Redlock",
+	"sentinel":       "Sentinel, Cluster",
+	"cluster":        "Sentinel, Cluster",
+	"etcd":           "etcd",
+	"advisory":       "Advisory locks",
+	"postgres-table": "SQL tables",
+	"mariadb-table":  "SQL tables",
+}
+
+// The test is not parallel, because starting all servers at once could make other tests time out.
+func TestOutageEndsCalls(t *testing.T) {
+	servertest.Long(t)
+	var all sync.WaitGroup
+	for _, b := range backends {
+		if outageRows[b.name] != "" {
+			all.Go(func() { t.Run(b.name, func(t *testing.T) { playOutages(t, b) }) })
+		}
+	}
+	all.Wait()
+}
+
+func playOutages(t *testing.T, b backend) {
+	t.Helper()
+	d := b.start(t, false)
+	d.openRival(t)
+	var networks []*network
+	row := outagetest.Row{Root: "../../..", Name: outageRows[b.name], Slack: 10 * time.Second}
+	row.Verify(t, func() outagetest.Subject {
+		s := newScene(t, subject{deployment: d})
+		networks = append(networks, s.net)
+		return outagetest.Subject{
+			Client: s.client,
+			Rival:  d.rival,
+			Freeze: func() { s.net.freeze(anyAddress) },
+			Refuse: func() { s.net.refuseAll() },
+		}
+	})
+	for _, n := range networks {
+		n.heal() // or each Client would wait for its withdrawals when it is closed
+	}
+}

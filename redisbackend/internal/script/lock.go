@@ -10,7 +10,7 @@ import (
 )
 
 var (
-	acquireScript  = assemble("calls", "state", "queue", "grant", "acquire")
+	acquireScript  = assemble("calls", "state", "queue", "admit", "grant", "acquire")
 	extendScript   = assemble("calls", "state", "extend")
 	releaseScript  = assemble("calls", "state", "queue", "release")
 	transferScript = assemble("calls", "state", "queue", "transfer")
@@ -19,7 +19,7 @@ var (
 	forgetScript   = assemble("calls", "state", "queue", "forget")
 	reclaimScript  = assemble("calls", "state", "reclaim")
 
-	acquireSharedScript  = assemble("calls", "state", "queue", "grant", "readers", "acquire_shared")
+	acquireSharedScript  = assemble("calls", "state", "queue", "admit", "grant", "readers", "acquire_shared")
 	extendSharedScript   = assemble("calls", "state", "queue", "readers", "extend_shared")
 	releaseSharedScript  = assemble("calls", "state", "queue", "readers", "release")
 	reclaimReadersScript = assemble("calls", "state", "queue", "readers", "reclaim_readers")

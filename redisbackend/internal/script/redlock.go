@@ -11,11 +11,11 @@ import (
 // Votes are released, broken and inspected with the scripts for ordinary locks.
 var (
 	markScript       = assemble("calls", "state", "redlock_mark")
-	voteScript       = assemble("calls", "state", "queue", "grant", "redlock", "redlock_vote")
+	voteScript       = assemble("calls", "state", "queue", "admit", "grant", "redlock", "redlock_vote")
 	raiseScript      = assemble("calls", "state", "redlock_raise")
 	extendVoteScript = assemble("calls", "state", "redlock", "redlock_extend")
-	repairScript     = assemble("calls", "state", "queue", "grant", "redlock", "redlock_repair")
-	yieldScript      = assemble("calls", "state", "queue", "grant", "redlock", "redlock_yield")
+	repairScript     = assemble("calls", "state", "queue", "admit", "grant", "redlock", "redlock_repair")
+	yieldScript      = assemble("calls", "state", "queue", "admit", "redlock", "redlock_yield")
 )
 
 // Vote describes one attempt of a Redlock request.

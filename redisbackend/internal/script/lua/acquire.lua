@@ -1,5 +1,6 @@
 -- See Store.Acquire.
 return serve_unless_full(function(ttl, label, mode)
+  local req = request()
   local lock = load()
 
   local lease_ended = lock.id == me and not lock.held
@@ -9,11 +10,11 @@ return serve_unless_full(function(ttl, label, mode)
     lock.ends = renewed(lock.ends, ttl)
     save(lock)
     return reply('ok', lock.token)
-  elseif not is_my_turn(lock, mode) then
-    return refuse(lock, mode)
-  elseif not bury(lock, 'lost') then
+  elseif not is_next(req, lock, mode) then
+    return refuse(req, lock, mode)
+  elseif not bury(req, lock, 'lost') then
     return reply('undeclared', 0, {id = lock.id})
   end
   local token = math.max(now, lock.token + 1) -- it increases even if the clock was set back
-  return grant(lock, mode, token, now + ttl, label)
+  return grant(req, lock, mode, token, now + ttl, label)
 end)

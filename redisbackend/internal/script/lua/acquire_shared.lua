@@ -13,13 +13,14 @@ local function is_at_front()
 end
 
 -- Reports whether the queue lets the request pass. It may drop waiters that are dead or silent.
-local function may_pass_queue(lock, mode)
-  return not has_queue(lock, mode) or is_at_front() or is_my_turn(lock, mode)
+local function may_pass_queue(req, lock, mode)
+  return not has_queue(lock, mode) or is_at_front() or is_next(req, lock, mode)
 end
 
 return serve_unless_full(function(ttl, label, mode)
   local lock = load()
   member = readers.member()
+  local req = request()
   local shared = readers.hold(lock)
   local queue = has_queue(lock, mode)
   local ends = readers.ends(me)
@@ -33,9 +34,9 @@ return serve_unless_full(function(ttl, label, mode)
   elseif was_granted then -- a retry
     readers.renew(lock, renewed(ends, ttl))
     return reply('ok', readers.by_id(me).token)
-  elseif writer_holds or not may_pass_queue(lock, mode) then
-    return refuse(lock, mode)
-  elseif not bury(lock, 'lost') then
+  elseif writer_holds or not may_pass_queue(req, lock, mode) then
+    return refuse(req, lock, mode)
+  elseif not bury(req, lock, 'lost') then
     return reply('undeclared', 0, {id = lock.id})
   end
   if queue then

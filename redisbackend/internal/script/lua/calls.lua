@@ -6,7 +6,7 @@
 local channel, retention, pin, calls = ARGV[1], tonumber(ARGV[2]), ARGV[3] == 'true', tonumber(ARGV[4])
 local key_count, arg_count = #KEYS / calls, (#ARGV - 4) / calls
 
--- While a cluster migrates the slot, only the state can be declared. See Call.StateOnly.
+-- While a cluster migrates the hash slot, only the state can be declared. See Call.StateOnly.
 local migrating = key_count == 1
 
 -- Times are microseconds on the server's clock.
@@ -15,6 +15,16 @@ local now = time[1] * 1000000 + time[2]
 
 -- The current call. Its keys follow KEYS[offset].
 local offset, key, order, seen, me, member
+
+-- Returns the current call, as admit.lua and grant.lua take it.
+local function request()
+  return {
+    id = me, channel = channel, -- the request's ID, and where its client listens
+    member = member, -- its name in the queue
+    order = order, seen = seen, -- the keys of the queue
+    now = now, migrating = migrating,
+  }
+end
 
 -- The functions of readers.lua, in scripts that include it.
 local readers
@@ -62,4 +72,9 @@ local function out_of_memory()
   if type(result) == 'table' and string.find(result.err, 'OOM ', 1, true) then
     return result
   end
+end
+
+-- Like serve, for steps that need memory. One call's write must not open a full server to the rest.
+local function serve_unless_full(step)
+  return calls > 1 and out_of_memory() or serve(step)
 end

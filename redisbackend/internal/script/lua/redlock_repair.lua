@@ -1,6 +1,7 @@
 -- See Store.Repair.
 return serve_unless_full(function(ends, label, token, quarantine, serve_by)
   ends, token, serve_by = tonumber(ends), tonumber(token), tonumber(serve_by)
+  local req = request()
   local lock, intact = load(), intact_since()
 
   -- A vote that merely expired on this server may be restored.
@@ -14,9 +15,9 @@ return serve_unless_full(function(ends, label, token, quarantine, serve_by)
     return reply('late')
   elseif lock.held or quarantined then
     return reply('skipped')
-  elseif not bury(lock, 'expired') then
+  elseif not bury(req, lock, 'expired') then
     return reply('undeclared', 0, {id = lock.id})
   end
   -- Failed attempts of other requests may have left a greater token here.
-  return grant(lock, 'poll', math.max(token, lock.token), ends, label)
+  return grant(req, lock, 'poll', math.max(token, lock.token), ends, label)
 end)

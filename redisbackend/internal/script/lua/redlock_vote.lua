@@ -13,6 +13,7 @@ return serve_unless_full(function(ttl, label, mode, attempt, arrival, quarantine
     return reply('quarantined', 0, {remaining = intact + quarantine - now})
   end
 
+  local req = request()
   local lock = load()
   if lock.id == me then
     local previous = attempt_of(lock)
@@ -29,9 +30,9 @@ return serve_unless_full(function(ttl, label, mode, attempt, arrival, quarantine
       return reply('ok', lock.token)
     end
   end
-  if not is_my_turn(lock, mode) then
-    return refuse(lock, mode, arrival)
-  elseif not bury(lock, 'expired') then
+  if not is_next(req, lock, mode) then
+    return refuse(req, lock, mode, arrival)
+  elseif not bury(req, lock, 'expired') then
     return reply('undeclared', 0, {id = lock.id})
   end
 
@@ -40,5 +41,5 @@ return serve_unless_full(function(ttl, label, mode, attempt, arrival, quarantine
   local last_token = lock.exists and lock.token or now - TOMBSTONE_TTL
   local floor = math.max(last_token, intact + quarantine)
   local token = math.max(attempt, floor + 1)
-  return grant(lock, mode, token, now + ttl, label)
+  return grant(req, lock, mode, token, now + ttl, label)
 end)

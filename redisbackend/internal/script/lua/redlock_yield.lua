@@ -1,5 +1,6 @@
 -- See Store.Yield.
 return serve(function(mode, attempt, arrival)
+  local req = request()
   local lock = load()
 
   local holds = lock.held and lock.id == me
@@ -7,7 +8,7 @@ return serve(function(mode, attempt, arrival)
     return reply('skipped')
   end
   if mode ~= 'once' then
-    enqueue(arrival)
+    enqueue(req, arrival)
     lock.head = first_waiter()
   end
   lock.ends = 0

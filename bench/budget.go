@@ -41,6 +41,22 @@ var budget = []target{
 	{scenario: overload.name, figure: capacityUsed, limit: 0.8},
 }
 
+// tableBudget is for table locks, whose waiters poll. It has no targets for a contended key.
+var tableBudget = []target{
+	{rtt: budgetRTT, scenario: uncontended.name, figure: latency, ratio: true, limit: 1.15},
+	{rtt: countingRTT, scenario: roundTrips.name, figure: lockTrips, limit: 2},
+	{rtt: budgetRTT, scenario: uniqueKeys.name, figure: throughput, ratio: true, limit: 0.8},
+}
+
+// targets returns the targets of a server. Those for held locks are the same on all.
+func (sys system) targets() []target {
+	if sys.name != tableSystem.name {
+		return budget
+	}
+	held := slices.DeleteFunc(slices.Clone(budget), func(t target) bool { return !isHeld(t.scenario) })
+	return slices.Concat(tableBudget, held)
+}
+
 // value returns the bounded figure, or NaN if the run failed. It reports whether there was a run.
 func (t target) value(sys system, results []result) (float64, bool) {
 	find := func(peer string) int {
@@ -76,7 +92,7 @@ func printBudget(out io.Writer, results []result) error {
 	w := tabwriter.NewWriter(out, 0, 0, 2, ' ', 0)
 	heading := "\nBudget\n"
 	for _, sys := range systems {
-		for _, t := range budget {
+		for _, t := range sys.targets() {
 			v, ok := t.value(sys, results)
 			if !ok {
 				continue

@@ -37,6 +37,27 @@ func TestDefaultRunCoversBudget(t *testing.T) {
 	}
 }
 
+func TestDefaultRunCoversTables(t *testing.T) {
+	var defaults settings
+	var results []result
+	for _, trial := range defaults.trials(tableSystem, budgetRTT) {
+		for _, p := range trial.peers {
+			for _, f := range []figure{latency, throughput} {
+				results = append(results, result{
+					system: tableSystem.name, peer: p.name, RTT: budgetRTT, Scenario: trial.scenario.name, Figure: f.name, Rounds: []value{1},
+				})
+			}
+		}
+	}
+	var out strings.Builder
+	servertest.Must(t, printBudget(&out, results))
+	for _, want := range []string{"at most 1.15", "at least 0.8"} {
+		if !strings.Contains(out.String(), want) {
+			t.Errorf("no target %q in:%s", want, &out)
+		}
+	}
+}
+
 func TestBudgetVerdict(t *testing.T) {
 	for _, tc := range []struct {
 		scenario  scenario

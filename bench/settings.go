@@ -64,7 +64,7 @@ func (s *settings) trials(sys system, rtt time.Duration) []trial {
 	}
 	var trials []trial
 	for _, sc := range sys.runs() {
-		inBudget := slices.ContainsFunc(budget, func(t target) bool { return t.scenario == sc.name })
+		inBudget := slices.ContainsFunc(sys.targets(), func(t target) bool { return t.scenario == sc.name })
 		if !s.scenarios.selects(sc.name, s.all || inBudget) || rtt > 0 && !sc.delayed {
 			continue
 		}

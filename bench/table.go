@@ -18,11 +18,12 @@ import (
 )
 
 var tableSystem = system{
-	name:    "postgres-table",
-	start:   postgresSystem.start,
-	watch:   newPostgresMonitor,
-	held:    1000,
-	variant: "+table",
+	name:      "postgres-table",
+	start:     postgresSystem.start,
+	watch:     newPostgresMonitor,
+	reference: "upsert",
+	held:      1000,
+	variant:   "+table",
 	peers: []peer{
 		{name: ours, open: func(ctx context.Context, rawURL string, ttl time.Duration) (client, error) {
 			return openLocker(ctx, strings.Replace(rawURL, "://", "+table://", 1), ttl)

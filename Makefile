@@ -2,7 +2,7 @@
 # their own, so that they raise no version in go.mod, and are built into bin/.
 
 .DEFAULT_GOAL := help
-.PHONY: help setup setup-long test test-all test-long check images mmdebstrap test-containers test-matrix bench torture model mutate update
+.PHONY: help setup setup-long test-short test test-all test-long test-modules check images mmdebstrap test-containers test-matrix bench torture model mutate update
 .NOTPARALLEL: # many tests depend on timing
 
 NESTED := bench containers examples/recipes lockerotel s3backend
@@ -38,37 +38,26 @@ setup: bin/etcd ## install what the tests need (Debian, Ubuntu; elsewhere it say
 
 setup-long: setup bin/kube-apiserver bin/versitygw ## also build the servers that only the long tests need
 
-# The quick tier runs these suites without their SLOW checks, which take many TTLs, need the server
-# to themselves, or keep the processors busy.
-SUITES := ^Test(Redis|Etcd|Postgres)Conformance$$
-SLOW := load-.* interleaved-.* .*-is-honored .*-under-faults .*linearizable conservative-deadline \
-	dead-waiters errors-are-not-answers extend-batch healthy-after-loss heartbeat-holds keys-are-independent \
-	late-by-a-moment long-leases no-leftovers nothing-piles-up one-remote-waiter readers-waiting-writer \
-	shared-timer small-pool token-survives-crash wait-bound-race waited-grant
-empty :=
-SLOW_CHECKS := $(SUITES)/^($(subst $(empty) $(empty),|,$(strip $(SLOW))))$$
-
 # CI=true gives the conformance suite the wider time limits that the race detector needs.
-test: setup ## run the quick tests, with the race detector, on real servers
-	CI=true go test -short -race -shuffle=on -p 1 -parallel 4 -skip '$(SLOW_CHECKS)' ./...
+TEST := CI=true go test -race -shuffle=on -p 1 -parallel 4
+LONG_TEST := LOCKER_TEST_LONG=1 PATH="$(CURDIR)/bin:$$PATH" $(TEST) -timeout 20m
 
-test-all: test-long torture test-containers ## run every test: topologies, compatibility, torture and containers
+test-short: ## short tier: run the tests that need no server
+	CI=true go test -short -parallel 4 ./...
 
-# These suites repeat another one with a different setting or client.
-VARIANTS := ^Test(ClientConformance|ConformanceWithoutDDL|ConformanceBehindBusyTransactionPooler|SafeCASBackendPasses)$$
+test: setup ## standard tier: also run those on single servers, with the race detector
+	$(TEST) ./...
 
-# SHORT=1 leaves out the checks that make test has run, and in containers the topologies that have run as processes.
-# It limits VARIANTS to the checks of tokens and exclusion.
-test-long: setup-long ## run the quick and the long tests, without torture and containers
-	CI=true LOCKER_TEST_LONG=1 go test -race -shuffle=on -p 1 -parallel 4 -timeout 20m $(if $(SHORT),-skip '$(SUITES)|$(VARIANTS)') ./...
-	$(if $(SHORT),CI=true LOCKER_TEST_LONG=1 go test -race -p 1 -run '$(SLOW_CHECKS)|$(VARIANTS)/^(token|exclusive)' \
-		./redisbackend ./etcdbackend ./pgbackend ./sqlbackend ./conformance/internal/checks)
-	CI=true LOCKER_TEST_LONG=1 go test -short -race -parallel 4 -tags locker_portable ./filebackend
-	CI=true LOCKER_TEST_LONG=1 go test -race -tags locker_portable -run TestMixedVersions/file ./internal/test/compat
-	CI=true LOCKER_TEST_LONG=1 PATH="$(CURDIR)/bin:$$PATH" go -C s3backend test -race -parallel 4 ./...
-	go -C lockerotel test -race ./...
-	go -C examples/recipes test -race ./...
-	CI=true go -C bench test -short ./...
+test-all: test-long test-modules torture test-containers ## long tier: run everything
+
+test-long: setup-long ## run the long tier of the root module
+	$(LONG_TEST) ./...
+	$(LONG_TEST) -tags locker_portable ./filebackend
+	$(LONG_TEST) -tags locker_portable -run TestMixedVersions/file ./internal/test/compat
+
+test-modules: setup bin/versitygw ## run the long tier of the nested modules
+	set -e; for module in s3backend lockerotel examples/recipes; do (cd $$module && $(LONG_TEST) ./...); done
+	CI=true go -C bench test ./...
 
 check: bin/golangci-lint ## vet and lint every module, and check formatting and go.mod
 	bin/golangci-lint fmt --diff
@@ -94,7 +83,7 @@ mmdebstrap:
 test-containers: ## run the tests in containers, on the images that LOCKER_TEST_{REDIS,ETCD,POSTGRES}_IMAGE name, or the defaults
 	@docker version --format 'Docker {{.Server.Version}}'
 	go -C containers run . images usual || $(MAKE) images IMAGES=usual
-	CI=true LOCKER_TEST_REQUIRE=containers go -C containers test $(if $(SHORT),-short -race -shuffle=on) -count=1 -timeout 30m .
+	CI=true LOCKER_TEST_REQUIRE=containers go -C containers test -race -shuffle=on -count=1 -timeout 30m .
 
 test-matrix: mmdebstrap ## run them on every available version, and write docs/tested-versions.md; or on VERSIONS="redis:8 …"
 	go -C containers run . matrix $(VERSIONS)

@@ -26,12 +26,12 @@ func TestMain(m *testing.M) {
 	os.Exit(m.Run())
 }
 
-// Every scenario runs on every server, and every figure of ours is a number. With -short one server must do.
+// Every scenario runs on every server, and every figure of ours is a number. Without -run one server must do.
 func TestScenarios(t *testing.T) {
 	for _, sys := range systems {
 		t.Run(sys.name, func(t *testing.T) {
-			if testing.Short() && sys.name != redisSystem.name {
-				t.Skip("not with -short")
+			if !servertest.IsNamed() && sys.name != redisSystem.name {
+				t.Skip("runs only with -run")
 			}
 			t.Parallel()
 			plots := t.TempDir()

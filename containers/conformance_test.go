@@ -16,7 +16,7 @@ import (
 	"github.com/locker/locker/internal/servertest/redistest"
 )
 
-// With -short, the suites run only the checks that containers add to the tests of the same versions
+// Without -run, the suites run only the checks that containers add to the tests of the same versions
 // as processes: a partition between servers, and a restart, which shows that the image works.
 const (
 	onlyHere = "isolated"
@@ -25,12 +25,12 @@ const (
 
 func TestRedis(t *testing.T) {
 	t.Parallel()
-	conformance.Run(servertest.Short(t, restart), redistest.Harness(t, startRedis(t, imageOf(t, "redis"))))
+	conformance.Run(servertest.Variant(t, restart), redistest.Harness(t, startRedis(t, imageOf(t, "redis"))))
 }
 
 func TestRedlock(t *testing.T) {
-	if testing.Short() {
-		t.Skip("skipped with -short: redisbackend tests this topology without containers")
+	if !servertest.IsNamed() {
+		t.Skip("runs only with -run: redisbackend tests this topology without containers")
 	}
 	t.Parallel()
 	conformance.Run(t, redistest.RedlockHarness(t, startRedlock(t, 5)))
@@ -41,12 +41,12 @@ func TestSentinel(t *testing.T) {
 	group := startSentinel(t)
 	h := redistest.SentinelHarness(t, group)
 	h.Cluster.Isolate, h.Cluster.Rejoin = group.Isolate, group.Rejoin
-	conformance.Run(servertest.Short(t, onlyHere), h)
+	conformance.Run(servertest.Variant(t, onlyHere), h)
 }
 
 func TestCluster(t *testing.T) {
-	if testing.Short() {
-		t.Skip("skipped with -short: redisbackend tests this topology without containers")
+	if !servertest.IsNamed() {
+		t.Skip("runs only with -run: redisbackend tests this topology without containers")
 	}
 	t.Parallel()
 	conformance.Run(t, redistest.ClusterHarness(t, startCluster(t)))
@@ -54,7 +54,7 @@ func TestCluster(t *testing.T) {
 
 func TestEtcd(t *testing.T) {
 	t.Parallel()
-	conformance.Run(servertest.Short(t, restart), etcdtest.Harness(t, startEtcd(t, imageOf(t, "etcd"))))
+	conformance.Run(servertest.Variant(t, restart), etcdtest.Harness(t, startEtcd(t, imageOf(t, "etcd"))))
 }
 
 func TestEtcdCluster(t *testing.T) {
@@ -62,12 +62,12 @@ func TestEtcdCluster(t *testing.T) {
 	cluster := startEtcdCluster(t)
 	h := etcdtest.ClusterHarness(t, &cluster.EtcdCluster)
 	h.Cluster.Isolate, h.Cluster.Rejoin = cluster.isolate, cluster.rejoin
-	conformance.Run(servertest.Short(t, onlyHere), h)
+	conformance.Run(servertest.Variant(t, onlyHere), h)
 }
 
 func TestPostgres(t *testing.T) {
 	t.Parallel()
-	conformance.Run(servertest.Short(t, restart), pgtest.Harness(t, startPostgres(t, imageOf(t, "postgres")), ""))
+	conformance.Run(servertest.Variant(t, restart), pgtest.Harness(t, startPostgres(t, imageOf(t, "postgres")), ""))
 }
 
 func TestPostgresTable(t *testing.T) {
@@ -84,7 +84,7 @@ func TestMySQL(t *testing.T) {
 
 func testTable(t *testing.T, server *servertest.Server, url string) {
 	t.Helper()
-	conformance.Run(servertest.Short(t, restart), conformance.Harness{
+	conformance.Run(servertest.Variant(t, restart), conformance.Harness{
 		AtOnce:        10,
 		StrictLoad:    true,
 		StrictRoutine: true,

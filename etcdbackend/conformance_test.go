@@ -36,7 +36,7 @@ func TestEtcdConformance(t *testing.T) {
 	t.Parallel()
 	h := etcdtest.Harness(t, servertest.Etcd(t, servertest.EtcdOptions{}))
 	h.AtOnce = 10 // more can delay replies past the 2 s TTL on two cores
-	conformance.Run(t, h)
+	conformance.Run(servertest.ByTier(t), h)
 }
 
 // This test is not parallel: three members and their clients keep two cores busy.

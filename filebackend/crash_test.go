@@ -62,10 +62,7 @@ func beBusy(folder string) error {
 // each: they are whole, nobody who lives is disturbed, and tokens grow. It takes all processors, so it is not parallel.
 func TestKilledInTheMiddle(t *testing.T) {
 	servertest.Long(t)
-	kills := 500
-	if testing.Short() {
-		kills = 50
-	}
+	const kills = 500
 	folder := t.TempDir()
 	observer := open(t, folder)
 	var last [busyKeys]uint64

@@ -139,7 +139,7 @@ func routines() []routine {
 func TestYearOfCorrectSchedulesIsSilent(t *testing.T) {
 	zones := [][]string{{"America/New_York", "Atlantic/Azores"}, {"Europe/Berlin", "UTC"}, {"America/Chicago", "Australia/Lord_Howe"}}
 	for i, r := range routines() {
-		if testing.Short() {
+		if !servertest.IsLong() {
 			r.days = min(cmp.Or(r.days, 3), 3)
 		}
 		for _, name := range zones[i%len(zones)] {

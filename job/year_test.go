@@ -11,6 +11,7 @@ import (
 
 	"github.com/locker/locker"
 	"github.com/locker/locker/internal/faketime"
+	"github.com/locker/locker/internal/servertest"
 	"github.com/locker/locker/job"
 	"github.com/locker/locker/membackend"
 )
@@ -78,8 +79,8 @@ func playYear(t *testing.T, s schedule, hostZone *time.Location, seed uint64) (y
 		dice, store := rand.New(rand.NewPCG(seed, 0)), membackend.NewStore()
 		hosts := []*host{newHost(t, store, "a"), newHost(t, store, "b"), newHost(t, store, "c")}
 		for clock := first; clock.Before(last); clock = clock.Add(30 * time.Minute) {
-			// The quick tier plays an hourly schedule only around the clock changes.
-			quiet := testing.Short() && s.job.Every == time.Hour && (clock.Day() < 25 || clock.Month() != time.March && clock.Month() != time.October)
+			// Below the long tier, an hourly schedule is played only around the clock changes.
+			quiet := !servertest.IsLong() && s.job.Every == time.Hour && (clock.Day() < 25 || clock.Month() != time.March && clock.Month() != time.October)
 			if s.fires(clock) && !quiet {
 				y.playTick(t, s.job, clock.Add(-s.early), hosts, dice)
 			}

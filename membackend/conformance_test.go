@@ -12,7 +12,7 @@ import (
 	"github.com/locker/locker/membackend"
 )
 
-// quickChecks are the checks that run with -short. They do not wait for leases to expire.
+// quickChecks are the checks that run in every tier. They do not wait for leases to expire.
 const quickChecks = `^(exclusive.*|tokens-increase|held-is-known|handover|break|list|readers-(exclusion|release|queue|inspect|break)|no-leftovers)$`
 
 // TestConformance has no child processes and no server to restart, because a Store lives in one

@@ -37,14 +37,14 @@ func TestPostgresConformance(t *testing.T) {
 	t.Parallel()
 	server := servertest.Postgres(t, servertest.PostgresOptions{Private: true})
 	h := pgtest.Harness(t, server, "")
-	conformance.Run(t, h)
+	conformance.Run(servertest.ByTier(t), h)
 }
 
 func TestConformanceWithoutDDL(t *testing.T) {
 	servertest.Long(t)
 	h := pgtest.Harness(t, start(t), "&ddl=false")
 	h.Records = false // they need a table
-	conformance.Run(t, h)
+	conformance.Run(servertest.Variant(t, servertest.Essentials), h)
 }
 
 // The server is not restarted here, because the pooler decides when to reconnect to it.

@@ -32,14 +32,14 @@ var exampleAddr func() string
 // TestRedisConformance uses the server in LOCKER_TEST_REDIS, or a private one with injected faults.
 func TestRedisConformance(t *testing.T) {
 	t.Parallel()
-	conformance.Run(t, redistest.Harness(t, servertest.Redis(t, servertest.RedisOptions{})))
+	conformance.Run(servertest.ByTier(t), redistest.Harness(t, servertest.Redis(t, servertest.RedisOptions{})))
 }
 
 // TestClientConformance runs on the application's own go-redis client.
 func TestClientConformance(t *testing.T) {
 	servertest.Long(t)
 	t.Parallel()
-	conformance.Run(t, redistest.ClientHarness(t, servertest.Redis(t, servertest.RedisOptions{})))
+	conformance.Run(servertest.Variant(t, servertest.Essentials), redistest.ClientHarness(t, servertest.Redis(t, servertest.RedisOptions{})))
 }
 
 // TestRedlockConformance runs the suite on five servers of its own.

@@ -95,5 +95,5 @@ func TestConformanceBehindBusyTransactionPooler(t *testing.T) {
 	}
 	h := d.harness(t, tableURL(pooler))
 	h.Server = conformance.Server{Pause: d.server.Pause, Resume: d.server.Resume} // the pooler delays reconnects
-	conformance.Run(t, h)
+	conformance.Run(servertest.Variant(t, servertest.Essentials), h)
 }

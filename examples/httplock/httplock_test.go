@@ -15,6 +15,7 @@ import (
 
 	"github.com/locker/locker"
 	"github.com/locker/locker/conformance"
+	"github.com/locker/locker/internal/servertest"
 )
 
 // holdsFor names the server of a process that is a holder in one of the suite's checks.
@@ -32,9 +33,7 @@ func TestMain(m *testing.M) {
 }
 
 func TestConformance(t *testing.T) {
-	if testing.Short() {
-		t.Skip("the suite takes half a minute")
-	}
+	servertest.Long(t)
 	s := startServer(t)
 	conformance.Run(t, conformance.Harness{
 		TTL:       time.Second,

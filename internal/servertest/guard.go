@@ -71,6 +71,9 @@ func quickFolder() string {
 }
 
 func newGuard(name string) (*guard, error) {
+	if isShort() {
+		return nil, fmt.Errorf("servertest: with -short, %s counts as %w", name, ErrMissing)
+	}
 	if err := checkPlatform(); err != nil {
 		return nil, err
 	}

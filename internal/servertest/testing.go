@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"os"
-	"regexp"
 	"slices"
 	"strings"
 	"testing"
@@ -19,6 +18,7 @@ func Redis(tb testing.TB, opts RedisOptions) *Server {
 
 func use(tb testing.TB, name string, start func(context.Context) (*Server, error)) *Server {
 	tb.Helper()
+	Standard(tb)
 	s, err := start(tb.Context())
 	if errors.Is(err, ErrMissing) {
 		Skip(tb, name, err.Error())
@@ -41,6 +41,7 @@ func use(tb testing.TB, name string, start func(context.Context) (*Server, error
 // that name.
 func Skip(tb testing.TB, name, reason string) {
 	tb.Helper()
+	Standard(tb)
 	known := []string{"redis", "etcd", "postgres", "mariadb", "mysql", "kubernetes", "s3", "containers", "history"}
 	for _, required := range strings.FieldsFunc(os.Getenv("LOCKER_TEST_REQUIRE"), func(r rune) bool { return r == ',' || r == ' ' }) {
 		if !slices.Contains(known, required) {
@@ -57,34 +58,4 @@ func Skip(tb testing.TB, name, reason string) {
 func Postgres(tb testing.TB, opts PostgresOptions) *Server {
 	tb.Helper()
 	return use(tb, "postgres", func(ctx context.Context) (*Server, error) { return StartPostgres(ctx, opts) })
-}
-
-// Rows is a test that runs only the conformance checks whose names match a pattern.
-type Rows struct {
-	*testing.T
-	match *regexp.Regexp
-}
-
-// Short limits a conformance run to the matching checks if -short is set. Use it for a suite that
-// also runs in full on another topology.
-func Short(t *testing.T, rows string) Rows {
-	t.Helper()
-	if !testing.Short() {
-		rows = ""
-	}
-	return Rows{T: t, match: regexp.MustCompile(rows)}
-}
-
-// Run runs a check if its name matches.
-func (r Rows) Run(name string, test func(Rows)) bool {
-	return !r.match.MatchString(name) || r.T.Run(name, func(t *testing.T) { test(Rows{T: t, match: r.match}) })
-}
-
-// Long skips a slow test unless LOCKER_TEST_LONG is set, as it is by "make test-all". Long tests need
-// more than go test's default timeout, and must not run beside other packages.
-func Long(tb testing.TB) {
-	tb.Helper()
-	if os.Getenv("LOCKER_TEST_LONG") == "" {
-		tb.Skip("long test: set LOCKER_TEST_LONG=1, or use make test-all")
-	}
 }

@@ -85,5 +85,5 @@ func TestPlantedBugsAreCaught(t *testing.T) {
 
 func TestSafeCASBackendPasses(t *testing.T) {
 	servertest.Long(t)
-	Run(t, casHarness(t, castest.Safe))
+	Run(servertest.Variant(t, servertest.Essentials), casHarness(t, castest.Safe))
 }

@@ -11,6 +11,7 @@ import (
 
 	"github.com/locker/locker"
 	"github.com/locker/locker/internal/faketime"
+	"github.com/locker/locker/internal/servertest"
 	"github.com/locker/locker/membackend"
 )
 
@@ -22,7 +23,7 @@ var simulations = flag.Uint64("simulations", 100, "how many runs TestSimulation 
 func TestSimulation(t *testing.T) {
 	var done, lost int
 	seeds := *simulations
-	if testing.Short() {
+	if !servertest.IsLong() {
 		seeds = min(seeds, 25)
 	}
 	for seed := range seeds {

@@ -7,13 +7,17 @@ var outdated = map[*release]map[string]string{
 		"locker.TestNoWaitIgnoresAnEarlierScan":       doubtedInspector,
 		"locker.TestPermitGrantedDuringAnOfferIsKept": doubtedInspector,
 		"etcdbackend.TestFullDatabase":                fullEtcd,
+		"kubebackend.TestInPod":                       emptyCA,
 	},
 	release4: {
 		"job.TestSkipAtABoundaryWarns": "that warning comes with the next run, once the skip is known to have cost one",
 		"etcdbackend.TestFullDatabase": fullEtcd,
+		"kubebackend.TestInPod":        emptyCA,
 	},
 }
 
 const doubtedInspector = "its Inspector has no InspectsFor, so the Client also tries the slots that it reports as held"
 
 const fullEtcd = "a full database is an outage, and not a configuration error"
+
+const emptyCA = "a ca.crt that is empty while it is replaced no longer fails a call"

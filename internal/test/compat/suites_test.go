@@ -127,7 +127,7 @@ func runSuites(t *testing.T, overlay, pattern string, packages []string) map[str
 	if len(packages) == 0 {
 		return results
 	}
-	args := []string{"test", "-C", repoRoot, "-json", "-short", "-vet=off", "-p=1", "-count=1", "-timeout=5m"}
+	args := []string{"test", "-C", repoRoot, "-json", "-vet=off", "-p=1", "-count=1", "-timeout=5m"}
 	cmd := goCommand(t, "go", slices.Concat(args, []string{"-overlay", overlay, "-run", pattern, "-skip", notBehavior}, packages)...)
 	cmd.Env = append(cmd.Env, "LOCKER_TEST_LONG=")
 	cmd.Stderr = t.Output()

@@ -140,7 +140,7 @@ func playAll(t *testing.T, d *deployment, events []event) {
 			run := func() { t.Run(s.name+"/"+e.name, func(t *testing.T) { report(t, play(t, s, e, a)) }) }
 			switch {
 			case a.play == nil:
-			case testing.Short() && (e.slow || e.serverWide):
+			case !servertest.IsLong() && (e.slow || e.serverWide):
 			case e.serverWide:
 				afterwards = append(afterwards, run)
 			default:

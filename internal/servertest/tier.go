@@ -1,0 +1,96 @@
+package servertest
+
+import (
+	"flag"
+	"os"
+	"regexp"
+	"strings"
+	"testing"
+)
+
+// The tests have three tiers, and each includes the one before:
+//
+//	short      go test -short               no servers
+//	standard   go test                      single servers
+//	long       LOCKER_TEST_LONG=1 go test   everything
+
+// isShort is like [testing.Short], but also works in TestMain and in programs.
+func isShort() bool {
+	if !testing.Testing() {
+		return false
+	}
+	if !flag.Parsed() {
+		flag.Parse()
+	}
+	return testing.Short()
+}
+
+// IsLong reports whether the long tier is running.
+func IsLong() bool { return os.Getenv("LOCKER_TEST_LONG") != "" }
+
+// Standard leaves a test out of the short tier. Starting a server does that too.
+func Standard(tb testing.TB) {
+	tb.Helper()
+	if testing.Short() {
+		tb.Skip("not a short test: use make test")
+	}
+}
+
+// Long leaves a test to the long tier. Long tests need more than go test's default timeout.
+func Long(tb testing.TB) {
+	tb.Helper()
+	if !IsLong() {
+		tb.Skip("long test: set LOCKER_TEST_LONG=1, or use make test-all")
+	}
+}
+
+// Rows is a test that runs only some conformance checks.
+type Rows struct {
+	*testing.T
+	selects func(check string) bool // nil selects all
+}
+
+// Run runs a check if it is selected.
+func (r Rows) Run(name string, test func(Rows)) bool {
+	if r.selects != nil && !r.selects(name) {
+		return true
+	}
+	return r.T.Run(name, func(t *testing.T) { test(Rows{T: t}) })
+}
+
+// longChecks take many TTLs, need the server to themselves, or keep the processors busy.
+var longChecks = regexp.MustCompile("^(" + strings.Join([]string{
+	"disturbed-.*", "interleaved-.*", "load-.*", ".*-is-honored", ".*-under-faults", ".*linearizable",
+	"conservative-deadline", "dead-waiters", "errors-are-not-answers", "extend-batch", "healthy-after-loss",
+	"heartbeat-holds", "keys-are-independent", "late-by-a-moment", "long-leases", "no-leftovers",
+	"nothing-piles-up", "one-remote-waiter", "readers-waiting-writer", "shared-timer", "small-pool",
+	"token-survives-crash", "wait-bound-race", "waited-grant",
+}, "|") + ")$")
+
+// ByTier leaves the slow conformance checks to the long tier.
+func ByTier(t *testing.T) Rows {
+	return Rows{t, func(check string) bool { return IsLong() || !longChecks.MatchString(check) }}
+}
+
+// Short leaves all but the matching checks to the long tier.
+func Short(t *testing.T, checks string) Rows {
+	if IsLong() {
+		return Rows{T: t}
+	}
+	return Rows{t, regexp.MustCompile(checks).MatchString}
+}
+
+// Essentials matches the checks of tokens and exclusion.
+const Essentials = "^(token|exclusive)"
+
+// Variant limits a suite that repeats another one, with a different setting, to the matching checks.
+// It runs whole if it is asked for with -run.
+func Variant(t *testing.T, checks string) Rows {
+	if IsNamed() {
+		return Rows{T: t}
+	}
+	return Rows{t, regexp.MustCompile(checks).MatchString}
+}
+
+// IsNamed reports whether -run has selected the tests.
+func IsNamed() bool { return flag.Lookup("test.run").Value.String() != "" }

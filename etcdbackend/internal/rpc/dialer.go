@@ -59,9 +59,9 @@ func (d *Dialer) overdue(sent time.Time, probe func()) {
 	}
 }
 
-// markSilent returns a function that closes the connections which have a time limit now, unless they
+// markSilent returns a function that lists the connections which have a time limit now, unless they
 // have received something by then.
-func (d *Dialer) markSilent() (closeSilent func()) {
+func (d *Dialer) markSilent() (stillSilent func() []net.Conn) {
 	limits := make(map[*watchedConn]*time.Timer)
 	for key := range d.open.Range {
 		c := key.(*watchedConn)
@@ -69,12 +69,13 @@ func (d *Dialer) markSilent() (closeSilent func()) {
 			limits[c] = limit
 		}
 	}
-	return func() {
+	return func() (silent []net.Conn) {
 		for c, limit := range limits {
 			if c.currentLimit() == limit {
-				_ = c.Close()
+				silent = append(silent, c)
 			}
 		}
+		return silent
 	}
 }
 

@@ -24,7 +24,7 @@ func (c *Conn) probe() {
 	}
 	c.gate.Go(func(ctx context.Context) {
 		defer c.probing.Store(false)
-		closeSilent := c.dialer.Load().markSilent()
+		stillSilent := c.dialer.Load().markSilent()
 
 		// A connection may only be waiting for a slow write. Status needs none, and the balancer sends
 		// one of these requests on each connection.
@@ -37,9 +37,15 @@ func (c *Conn) probe() {
 			requests.Go(func() { _, _ = members.Status(ctx, &pb.StatusRequest{}) }) // any reply ends the silence
 		}
 
+		if !pace.Sleep(ctx, hedgeDelay) || len(stillSilent()) == 0 {
+			return
+		}
+
 		allReply := !slices.Contains(c.clusterIDs(ctx), 0)
 		if allReply && pace.Sleep(ctx, hedgeDelay) {
-			closeSilent()
+			for _, conn := range stillSilent() {
+				_ = conn.Close()
+			}
 		}
 	})
 }

@@ -18,6 +18,9 @@ type gaps struct {
 	Missed     []string  `json:"missed,omitempty"`     // oldest first
 	FirstCall  time.Time `json:"first_call,omitzero"`  // of NewestPeriod, until that has succeeded
 
+	// NewestForced means that NewestPeriod began with a forced run.
+	NewestForced bool `json:"newest_forced,omitzero"`
+
 	// BeforeBackfill is set while LastSuccess is a backfill. It is when the last other success ended,
 	// which is the zero time if there was none.
 	BeforeBackfill *time.Time `json:"before_backfill,omitempty"` // omitzero would drop the zero time
@@ -28,6 +31,9 @@ func (s *state) noteGaps(period string, j Job) {
 	if j.length() != "" && s.isNew(period) {
 		s.Missed = latestGaps(s.Missed, s.missedBefore(j)...)
 		s.FirstCall = j.At.UTC()
+	}
+	if s.isNew(period) {
+		s.NewestForced = j.Force
 	}
 	s.Unfinished = slices.DeleteFunc(s.unfinishedPeriods(), samePeriod(period))
 	s.Missed = slices.DeleteFunc(s.Missed, samePeriod(period))
@@ -49,7 +55,7 @@ func (s *state) isBackfill(a Attempt, j Job) bool {
 	case a.Period == "" || comparePeriods(a.Period, s.NewestPeriod) >= 0:
 		return false
 	case j.length() == "": // a job that forces every run may use names in no order
-		return !s.hasSucceeded(s.NewestPeriod)
+		return !s.NewestForced && !s.hasSucceeded(s.NewestPeriod)
 	}
 	return a.Period != j.periodName(a.Started) // after a change of length, the current period can sort earlier
 }

@@ -100,3 +100,11 @@ func TestChangedPeriodLeavesNoGaps(t *testing.T) {
 		})
 	}
 }
+
+func TestForcedNamesInNoOrderAreNoBackfills(t *testing.T) {
+	onSite(t, func(t *testing.T, s *site) {
+		s.do(job.Job{Period: "ff01", Force: true, Work: fail}, errWork)
+		s.do(job.Job{Period: "ab02", Force: true, Work: succeed}, nil)
+		equal(t, "age of the newest success", time.Since(s.status().NewestSuccess), 0)
+	})
+}

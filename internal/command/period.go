@@ -130,3 +130,10 @@ func spansPeriods(spec jobs.Job, text string) bool {
 	last, _ := spec.PeriodAt(end.Add(spec.Offset))
 	return first != last
 }
+
+// periodBefore returns the name of the period that precedes one of the job's own.
+func periodBefore(spec jobs.Job, period string) string {
+	start, _ := time.Parse(time.RFC3339, period)
+	before, _ := spec.PeriodAt(start.Add(spec.Offset - time.Nanosecond))
+	return before
+}

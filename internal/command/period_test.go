@@ -250,6 +250,7 @@ func TestSurprisingPeriodIsAnnounced(t *testing.T) {
 		"day --period 2020-10-25 --period-offset 1h":      "",
 		"week --period 2020-12-27":                        "",
 		"month --period 2020-02":                          "",
+		"day --period $(date -u -d tomorrow +%F)":         "",
 		"year --period 2020":                              "",
 		"day --period-offset -23h":                        "",
 		"day --period-offset 23h --period $(date -u +%F)": "",

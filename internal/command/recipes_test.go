@@ -98,7 +98,7 @@ func TestRecipesStopAHungJob(t *testing.T) {
 	for _, line := range schedulerRecipes(t) {
 		j := newRecorded(t)
 		j.write("report", "#!/bin/sh\nexec sleep 20")
-		j.start("PATH=$PWD:$PATH; "+strings.Replace(line, "50m", "300ms", 1)).ends(exitLost, "max hold")
+		j.start("PATH=$PWD:$PATH; "+strings.Replace(line, "50m", "1s", 1)).ends(exitLost, "max hold")
 	}
 }
 

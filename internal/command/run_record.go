@@ -84,7 +84,11 @@ func (j *job) runRecorded(ctx context.Context, client *locker.Client) {
 func (j *job) announce(run *jobs.Run) {
 	if j.periodTime != "" {
 		if isFuturePeriod(j.spec, run.Period) {
-			warn("running the period %s, which has not begun; the schedule is blocked until then, unless you --force the current period", run.Period)
+			report := warn
+			if !j.spec.Force && !isFuturePeriod(j.spec, periodBefore(j.spec, run.Period)) {
+				report = advise // a schedule may prepare tomorrow, or pass a local date that UTC has not reached
+			}
+			report("running the period %s, which has not begun; the schedule is blocked until then, unless you --force the current period", run.Period)
 		}
 		if spansPeriods(j.spec, j.periodTime) {
 			warn("--period %s covers several periods; running only %s", j.periodTime, run.Period)

@@ -40,6 +40,7 @@ func showRenewal(ctx context.Context, l locker.Locker, h holding, limit time.Dur
 
 func watchRenewal(ctx context.Context, l locker.Locker, first holding, limit time.Duration) (string, error) {
 	began := time.Now()
+	lowest := first.Remaining // it must rise, because an allowance for clock skew keeps it level at first
 	for pace.Sleep(ctx, watchPoll) {
 		elapsed := time.Since(began) // before the request, so that a slow reply does not move the end
 		look, cancel := context.WithTimeout(ctx, serverTimeout)
@@ -54,11 +55,12 @@ func watchRenewal(ctx context.Context, l locker.Locker, first holding, limit tim
 			return "no: the lock expired or was released after " + shortDuration(elapsed), nil
 		case h.parked() != "":
 			return "no: the lock " + h.parked(), nil
-		case h.Remaining > 0 && elapsed+h.Remaining > first.Remaining+expirySlack:
+		case h.Remaining > lowest && elapsed+h.Remaining > first.Remaining+expirySlack:
 			return "yes: the holder's process is alive", nil
 		case elapsed >= limit:
 			return fmt.Sprintf("not seen within %v; the lock expires in %s unless renewed", limit, shortDuration(h.Remaining)), nil
 		}
+		lowest = min(lowest, h.Remaining)
 	}
 	return "", ctx.Err()
 }

@@ -63,6 +63,7 @@ type Harness struct {
 	StrictLoad bool
 	// StrictRoutine turns the warnings of the checks named routine-* into failures. They verify that
 	// a stale connection or one reset request fails no call and costs no lock.
+	// It also requires that a repeated Transfer applies its own label and Request.Lost.
 	StrictRoutine bool
 	// Frugal makes the checks that use up to hundreds of keys use only a few, for a server that is shared
 	// or bills each request. They then find fewer faults in how a backend names keys and bears load.

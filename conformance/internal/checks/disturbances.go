@@ -97,14 +97,15 @@ func (c *cell) replaceReply() {
 }
 
 func (c *cell) cancelAndRepeat() {
+	replies := c.net.Stats().Replies
 	c.deliver()
+	served := c.net.Stats().Replies > replies // otherwise the first copy may be served last
 	c.cancel()
 	c.net.Heal()
 	c.revise()
 	err := c.repeat()
-	if err == nil && c.op.effect == movesLease {
+	if err == nil && served && c.op.effect == movesLease && c.t.StrictRoutine {
 		if h := c.t.inspect(c.observer.Locker, c.key); h.Token != 0 && h.Holder != c.t.told(c.req.Holder) {
-			// On a stalled machine, the first copy may have been served last.
 			c.failf(Liveness, "the server has the label %q after a repeated Transfer with the label %q", h.Holder, c.req.Holder)
 		}
 	}

@@ -43,7 +43,9 @@ var margins = []time.Duration{0, 2 * time.Second}
 func checkRemote(t *testing.T, h func() Harness, check string, want Outcome, texts ...string) {
 	t.Helper()
 	onFakeClock(t, func(t *testing.T) {
-		saw(t, newTestSuite(t, h()).once(t.Context(), checksNamed(t, check)[0]), want, texts...)
+		strict := h()
+		strict.StrictRoutine = true
+		saw(t, newTestSuite(t, strict).once(t.Context(), checksNamed(t, check)[0]), want, texts...)
 	})
 }
 

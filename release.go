@@ -166,7 +166,7 @@ func (c *Client) repeatRelease(ctx context.Context, lease Lease, tries attempts,
 		}
 		delay := pace.Jitter(backoff.Delay(retries))
 		if !tries.retryAfter(delay) {
-			return err
+			return markSilence(err)
 		}
 		pace.Sleep(ctx, delay)
 	}

@@ -169,6 +169,7 @@ func (b *Backend) obtain(ctx context.Context, r *request) error {
 	failures := 0         // since the server last gave a normal reply
 	healthy := time.Now() // when that was
 	var stale pool.StaleSessions
+	var quiet silence
 	for {
 		err := attempt(ctx, r)
 		if err == nil || ctx.Err() != nil {
@@ -182,6 +183,7 @@ func (b *Backend) obtain(ctx context.Context, r *request) error {
 			stale = pool.StaleSessions{}
 		}
 
+		mayBePaused := quiet.note(err)
 		sequenceLocked := pgerr.Code(err) == wire.LockNotAvailable
 		switch {
 		case held && !r.NoWait:
@@ -194,6 +196,9 @@ func (b *Backend) obtain(ctx context.Context, r *request) error {
 		case sequenceLocked && time.Since(healthy) < r.migrationPatience():
 			pace.Sleep(ctx, probeInterval)
 		case stale.Repeat(b.pool, err):
+			attempt = b.tryFirst
+		case mayBePaused:
+			pace.Sleep(ctx, probeInterval)
 			attempt = b.tryFirst
 		case failures < repeats(err):
 			attempt = b.tryFirst
@@ -211,6 +216,25 @@ func (b *Backend) obtain(ctx context.Context, r *request) error {
 			return fmt.Errorf("the server was unreachable for %v: %w", outageTimeout, err)
 		}
 	}
+}
+
+// pausePatience is how long attempts are repeated after the first of them has timed out. With their own
+// time limits, that outlasts a pause of nine seconds.
+const pausePatience = 7 * time.Second
+
+// silence is a run of attempts that have timed out.
+type silence struct{ since time.Time }
+
+// note records an attempt's error, and reports whether the server may only be paused.
+func (s *silence) note(err error) bool {
+	if !errors.Is(err, session.ErrNoReply) && !errors.Is(err, context.DeadlineExceeded) {
+		s.since = time.Time{}
+		return false
+	}
+	if s.since.IsZero() {
+		s.since = time.Now()
+	}
+	return time.Since(s.since) < pausePatience
 }
 
 // migrationPatience is how long the request sits out a migration that has locked the token sequence.

@@ -7,6 +7,8 @@ import (
 	"strings"
 	"sync"
 	"time"
+
+	"github.com/locker/locker/internal/backend"
 )
 
 // On PostgreSQL, a write commits with its session's current default of synchronous_commit. SET on the
@@ -57,12 +59,18 @@ const lowDefault = `SELECT source IN ('client', 'user', 'database', 'database us
 // warnOfLowDefault warns if the connection string, the role or the database has lowered the level.
 // Those hide the server's own level, so writes cannot return to it.
 func (s *store) warnOfLowDefault(ctx context.Context, server settings) {
-	level := server.commitLevel()
-	if isWeaker(level, "remote_write") && s.postgresSays(ctx, lowDefault, level) {
-		s.logger.WarnContext(ctx, "the connection string, role or database lowers synchronous_commit, "+
-			"so a failover or crash can give a lock two holders: set synchronous_commit=on for the locks' connections",
-			"backend", string(Postgres), "level", level)
+	if s.hasLowDefault(ctx, server) {
+		s.logger.WarnContext(ctx, lowDefaultWarning,
+			"backend", string(Postgres), "level", server.commitLevel(), backend.RiskKey, "two holders")
 	}
+}
+
+const lowDefaultWarning = "the connection string, role or database lowers synchronous_commit, " +
+	"so a failover or crash can give a lock two holders: set synchronous_commit=on for the locks' connections"
+
+func (s *store) hasLowDefault(ctx context.Context, server settings) bool {
+	level := server.commitLevel()
+	return isWeaker(level, "remote_write") && s.postgresSays(ctx, lowDefault, level)
 }
 
 // forgetDrop is how long writes must have been durable again before another drop is reported. Sessions

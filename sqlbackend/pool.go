@@ -5,8 +5,6 @@ import (
 	"crypto/rand"
 	"database/sql"
 	"database/sql/driver"
-	"errors"
-	"fmt"
 	"strconv"
 	"sync"
 	"sync/atomic"
@@ -41,6 +39,8 @@ type pool struct {
 
 	followsDefault atomic.Bool // see stopWaitingForStandby
 	maySetLevel    atomic.Bool // see atReadCommitted
+	hasConnected   atomic.Bool // see connect
+	borrowing      sync.Mutex  // see borrowOpen
 
 	mu      sync.Mutex
 	sent    map[*flight]time.Time // when each was sent, or last seen on the server
@@ -53,9 +53,6 @@ type flight struct {
 	sent  time.Time
 	abort context.CancelCauseFunc
 }
-
-// connectTimeout backs up the driver's own limit, which may not cover the handshake.
-const connectTimeout = 10 * time.Second
 
 // defaultSlots is the number of slots if the *sql.DB has no limit.
 const defaultSlots = 16
@@ -181,9 +178,9 @@ func run[T any](ctx context.Context, p *pool, priority priority, send func(sessi
 	rollbacksLeft := maxRollbacks
 	isBatch := priority == renewing || priority == collecting
 	mayWaitAgain := !isBatch
-	spareConns := 1
+	reconnectsLeft := 1
 	if !p.owned {
-		spareConns += p.db.Stats().Idle
+		reconnectsLeft += p.db.Stats().Idle
 	}
 	unknown := false // a try may have had an effect
 	setLevel := false
@@ -216,8 +213,8 @@ func run[T any](ctx context.Context, p *pool, priority priority, send func(sessi
 		case isLockTimeout(err) && mayWaitAgain:
 			mayWaitAgain = false
 			continue
-		case spoilsConnection(err) && spareConns > 0:
-			spareConns--
+		case spoilsConnection(err) && reconnectsLeft > 0:
+			reconnectsLeft--
 			continue
 		}
 		if kind.Outage() {
@@ -321,16 +318,6 @@ func (p *pool) take(ctx context.Context, priority priority) (slot int, free func
 		leave()
 	}
 	return slot, free, nil
-}
-
-func (p *pool) connect(ctx context.Context) (*sql.Conn, error) {
-	ctx, cancel := context.WithTimeout(ctx, connectTimeout)
-	defer cancel()
-	conn, err := p.db.Conn(ctx)
-	if errors.Is(err, context.DeadlineExceeded) { // not the caller's deadline
-		err = fmt.Errorf("%w: no connection in time: %v", locker.ErrUnavailable, err) //nolint:errorlint // see above
-	}
-	return conn, err
 }
 
 // release returns a connection to the pool, or closes it if err casts doubt on it. Whatever broke or

@@ -31,6 +31,9 @@ func (s *store) review(ctx context.Context) ([]locker.Finding, error) {
 	if server.unsynced() {
 		persistence.Severity = locker.SeverityWarning
 		persistence.Message = "a crash or power loss can free locks and lose the latest job records: set " + s.sql.durability
+	} else if s.hasLowDefault(ctx, server) {
+		persistence.Severity = locker.SeverityWarning
+		persistence.Message = lowDefaultWarning
 	} else if !server.durable() {
 		persistence.Message = "unknown: the server does not report " + s.sql.durability
 	}

@@ -61,3 +61,6 @@ func NeedsSetup(err error) bool {
 	_, ok := errors.AsType[setup](err)
 	return ok
 }
+
+// RiskKey is a log attribute that makes the command print a warning in scripts too.
+const RiskKey = "risk"

@@ -9,6 +9,7 @@ import (
 
 	"github.com/redis/go-redis/v9/logging"
 
+	backendutil "github.com/locker/locker/internal/backend"
 	"github.com/locker/locker/internal/backend/pgpublication"
 )
 
@@ -17,7 +18,7 @@ func silenceClientLibraries() { logging.Disable() }
 
 // warningHandler is a [slog.Handler] that prints the library's warnings like the command's own.
 // Those that name a key report a failure of this run, and one about a publication reports harm that
-// this run has done. The others describe the server, and are advice.
+// this run has done. The others describe the server, and are advice unless they name a risk.
 type warningHandler struct {
 	printed *atomic.Int64 // the number of warnings
 	attrs   []slog.Attr
@@ -45,6 +46,8 @@ func (h warningHandler) Handle(_ context.Context, record slog.Record) error {
 		case "component": // etcd's client logs every retry
 			return nil
 		case "backend": // there is only one
+		case backendutil.RiskKey:
+			report = warn
 		case "key", pgpublication.RemedyKey:
 			report = warn
 			fallthrough

@@ -96,8 +96,7 @@ func (c column) failsWithin(ctx context.Context, s Subject, fault func(), limit 
 	if inTime := (<-begun).Stop(); !inTime {
 		return fmt.Errorf("it took more than %v: %w", limit, err)
 	}
-	// A release can also run into the Client's own time limit.
-	if !errors.Is(err, locker.ErrUnavailable) && !errors.Is(err, context.DeadlineExceeded) {
+	if !errors.Is(err, locker.ErrUnavailable) {
 		return fmt.Errorf("its result is not an outage: %w", err)
 	}
 	return nil

@@ -76,15 +76,7 @@ func playSerializableDefault(t *testing.T, d *deployment) {
 	admin := adminOf(t, d)
 	change := onceIf(true, func(s *scene) {
 		exec(s.t, admin, "ALTER SYSTEM SET default_transaction_isolation = serializable", "SELECT pg_reload_conf()")
-		var workers sync.WaitGroup
-		for range 8 {
-			workers.Go(func() {
-				for range 20 {
-					report(s.t, s.client.Do(s.ctx, s.keys+rand.Text(), nothing))
-				}
-			})
-		}
-		workers.Wait()
+		s.lockDistinctKeys()
 	})
 	playAll(t, d, []event{{name: "default-becomes-serializable", serverWide: true, on: func(subject) action { return change }}})
 }
@@ -107,6 +99,20 @@ func playRefusedConnections(t *testing.T, d *deployment) {
 			report(t, extend(s, s.keys+"held", refuse))
 			report(t, acquireFreeKey(s, s.keys+"free", refuse))
 			report(t, ping(s, "", refuse))
+			s.lockDistinctKeys()
 		})
 	}
+}
+
+// lockDistinctKeys makes calls that overlap, but need not wait for each other.
+func (s *scene) lockDistinctKeys() {
+	var workers sync.WaitGroup
+	for range 8 {
+		workers.Go(func() {
+			for range 20 {
+				report(s.t, s.client.Do(s.ctx, s.keys+rand.Text(), nothing))
+			}
+		})
+	}
+	workers.Wait()
 }

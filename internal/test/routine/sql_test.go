@@ -37,6 +37,8 @@ func startPostgres(t *testing.T, useTLS bool) *postgres {
 	exec(t, p.admin, fmt.Sprintf("CREATE ROLE %s SUPERUSER LOGIN PASSWORD '%s'", appUser, p.password.rotate()))
 	balancer := strings.Replace(server.Addr, "127.0.0.1", "127.0.0.2", 1) // only a name, which the network resolves
 	p.deployment = &deployment{
+		outlastsPause: true,
+
 		url:      strings.Replace(server.URL, "@", "@"+balancer+",", 1),
 		endpoint: balancer, behindEndpoint: server.Addr,
 		switchover: action{once: true, play: p.demoteOpenSessions},
@@ -119,6 +121,8 @@ func startPgBouncerTable(t *testing.T, _ bool) *deployment {
 	p := startPostgres(t, false)
 	pooler := servertest.PgBouncer(t, p.server, "transaction", "max_client_conn = 1000")
 	return &deployment{
+		outlastsPause: true,
+
 		url: tableURL(pooler.URL), block: lockRow(p.admin, "$1"), reload: p.reload,
 		onOwnClient: func(t *testing.T, dial dialFunc) (ownClient, error) {
 			t.Helper()
@@ -142,6 +146,8 @@ func startMariaDBTable(t *testing.T, useTLS bool) *deployment {
 		mode = "skip-verify"
 	}
 	return &deployment{
+		outlastsPause: true,
+
 		url:   strings.Replace(server.URL, "tls=false", "tls="+mode, 1),
 		block: lockRow(admin, "?"),
 		rotate: action{play: func(s *scene) {

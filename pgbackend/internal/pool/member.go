@@ -174,7 +174,7 @@ func (s *Member) run(ctx context.Context) {
 	inUse := s.slots > 0 || owesReply
 	reusable := s.retired && !s.ReadOnly && s.Delay() == 0
 	s.pool.mu.Unlock()
-	if reusable {
+	if reusable && !s.Pooled() { // a pooler has few sessions, and other clients queue for them
 		s.pool.keepSpare(s.Session)
 		close(s.gone)
 		return

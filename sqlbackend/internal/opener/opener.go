@@ -18,7 +18,8 @@ const (
 	ConnectTimeout = 5 * time.Second // includes the handshake
 	// LockWait is how long the server lets a statement wait for a row or a table. It also ends the
 	// statements of a client that has exited. Two waits just fit in the 10 s that casbackend allows,
-	// so that a longer stall ends in a refusal, which needs no clean-up. MySQL takes whole seconds.
+	// so that a longer stall ends in a refusal, which needs no clean-up. MySQL takes whole
+	// seconds, so there the second wait outlasts the call, which is then withdrawn.
 	LockWait = 4900 * time.Millisecond
 
 	maxIdleTime = time.Minute      // closes a connection before a firewall drops it silently

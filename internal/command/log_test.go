@@ -46,3 +46,9 @@ func TestWarnsOfPublishedTables(t *testing.T) {
 		servertest.Must(t, l.Close())
 	}
 }
+
+func TestWarnsOfLoweredSynchronousCommit(t *testing.T) {
+	t.Parallel()
+	url := strings.Replace(servertest.Postgres(t, servertest.PostgresOptions{Private: true}).URL, "://", "+table://", 1)
+	run(t, t.TempDir(), "run", "--url", url+"&synchronous_commit=off", "--key", "k", "--", "true").ends(0, "two holders")
+}

@@ -198,10 +198,10 @@ func ExampleClient_Watch() {
 	_, client := newExampleClient()
 	defer client.Close()
 
-	if _, err := client.Acquire(ctx, "leader", locker.WithHolder("10.0.0.7:8080")); err != nil {
+	if _, err := client.Acquire(ctx, "scheduler", locker.WithHolder("10.0.0.7:8080")); err != nil {
 		fmt.Println(err)
 	}
-	for leader, err := range client.Watch(ctx, "leader", time.Second) {
+	for leader, err := range client.Watch(ctx, "scheduler", time.Second) {
 		if err == nil && leader.Token != 0 {
 			fmt.Println("forward requests to", leader.Holder)
 			break

@@ -41,7 +41,8 @@ var budget = []target{
 	{scenario: overload.name, figure: capacityUsed, limit: 0.8},
 }
 
-// tableBudget is for table locks, whose waiters poll. It has no targets for a contended key.
+// tableBudget is for table locks, whose waiters poll. It has no targets for a contended key. The one
+// for unique keys allows for the backend's using seven connections, and its peer eight.
 var tableBudget = []target{
 	{rtt: budgetRTT, scenario: uncontended.name, figure: latency, ratio: true, limit: 1.15},
 	{rtt: countingRTT, scenario: roundTrips.name, figure: lockTrips, limit: 2},

@@ -187,7 +187,7 @@ func render(rows map[string]string) string {
 		}
 	}
 	if len(untested) > 0 {
-		text += "\nThe matrix has **not been run** on these versions, for which it needs the official images:\n" + strings.Join(untested, ", ") + ".\n"
+		text += "\nThe matrix has **not been run** on these versions:\n" + strings.Join(untested, ", ") + ".\n"
 	}
 	return text + documentTail
 }

@@ -66,6 +66,7 @@ func TestOnServer(t *testing.T) {
 	})
 	t.Run("conformance", func(t *testing.T) {
 		operator := open(t, documented, locker.Config{})
+		servertest.WantFeatures(t, "../docs/backends.md", "Kubernetes", operator)
 		conformance.Run(t, conformance.Harness{
 			TTL:           2 * time.Second,
 			AtOnce:        10,

@@ -54,6 +54,7 @@ func TestConformance(t *testing.T) {
 	server := servertest.S3(t)
 	url := server.URL + "&poll=200ms"
 	operator := open(t, url)
+	servertest.WantFeatures(t, "../docs/backends.md", "S3", operator)
 	conformance.Run(t, conformance.Harness{
 		TTL:           2 * time.Second,
 		AtOnce:        12,

@@ -27,12 +27,25 @@ func TestSnippets(t *testing.T) {
 	}
 }
 
-func TestReadmeListsEveryPage(t *testing.T) {
-	readme := readFiles(t, "README.md")
+func TestIndexListsEveryPage(t *testing.T) {
+	index := readFiles(t, "docs/README.md")
 	for _, page := range globFiles(t, "docs/*.md") {
-		if !strings.Contains(readme, "("+filepath.ToSlash(page)+")") {
-			t.Errorf("README.md does not link to %s", page)
+		if name := filepath.Base(page); name != "README.md" && !strings.Contains(index, "("+name+")") {
+			t.Errorf("docs/README.md does not link to %s", name)
 		}
+	}
+}
+
+func TestTableListsEveryOption(t *testing.T) {
+	table := readFiles(t, "docs/options.md")
+	options := captures(regexp.MustCompile(`(?m)^func (With\w+)\(.*Option \{`), readFiles(t, "*.go"))
+	for _, name := range options {
+		if !strings.Contains(table, "\n| `"+name+"` |") {
+			t.Errorf("docs/options.md has no row for %s", name)
+		}
+	}
+	if rows := strings.Count(table, "\n| `With"); rows != len(options) {
+		t.Errorf("docs/options.md has %d rows for %d options", rows, len(options))
 	}
 }
 

@@ -20,5 +20,16 @@
 //
 // [Writing a backend] shows a complete Store and its conformance test.
 //
+// # Why it is safe
+//
+// A grant reads the key's record, finds it released or expired, and writes only over the version
+// that it has read. Versions never repeat, so at most one of several rivals succeeds, and a delayed
+// write cannot replace a later grant. The store starts the TTL at the write, after the request was
+// sent, so the holder's deadline comes before the expiry. A token is the store's time in
+// microseconds, or the previous token plus one if that is greater. A record is deleted only when a
+// [Deleter]'s floor covers its token, or a [Pruner]'s clock has passed it. This assumes that the
+// [Store] keeps its contract and its data, and that nobody revokes the lock. The store's clock must
+// not jump forward, or go back behind the token of a record that was pruned or lost.
+//
 // [Writing a backend]: https://github.com/locker/locker/blob/main/docs/writing-a-backend.md
 package casbackend

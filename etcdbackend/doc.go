@@ -30,5 +30,15 @@
 //
 // The [etcd reference] covers server settings, proxies and failures.
 //
+// # Why it is safe
+//
+// Each request joins its lock's queue in a transaction of its own, so Raft gives it a unique create
+// revision. It holds the lock only when no older entry excludes it. That revision is its token,
+// which therefore exceeds those of the holders that it had to wait for. The entry stays until it is
+// released or its lease expires, which is after the holder's deadline. A deposed leader can still
+// acknowledge a keepalive, so a renewal counts only if a request through a majority finds the entry
+// in the same Raft term. This assumes that the cluster keeps its committed data, and that neither
+// an operator nor a frozen leader revokes the lock.
+//
 // [etcd reference]: https://github.com/locker/locker/blob/main/docs/etcd.md
 package etcdbackend

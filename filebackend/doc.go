@@ -19,6 +19,16 @@
 // All processes must share one kernel and its clock. Network file systems, directories shared with
 // virtual machines, and time namespaces are refused where they can be detected.
 //
+// # Why it is safe
+//
+// Every update of a key runs under the same flock(2), and grants the key only if no unexpired lease
+// excludes the request. Leases expire by the boot clock, which cannot be set, so the holder's
+// deadline comes first. A reboot ends the holders along with their locks. A key's tokens come from
+// one counter, under that same flock. The counter reserves them in blocks, and syncs each
+// reservation to disk before using it, so a crash can skip tokens but not repeat them. This assumes
+// one kernel, a disk that honors fsync, and that nobody revokes the lock or deletes its files.
+// After a deletion, tokens restart at the wall clock, which must have passed the last one.
+//
 // # Implementation
 //
 // Each held lock is a state file that lists the holders and the waiters. A process updates it under

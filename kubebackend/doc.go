@@ -18,5 +18,16 @@
 // The account needs the verbs get, list, watch, create, update and delete on leases in the API group
 // coordination.k8s.io. [Kubernetes] has the manifests and the behavior in failures.
 //
+// # Why it is safe
+//
+// The backend follows the protocol of [casbackend]. A grant updates a released or expired Lease
+// with the resourceVersion that it has read, so the API server accepts at most one of several
+// rivals. Only the API servers' clocks decide expiry. They report whole seconds, so a Lease counts
+// as held for one second plus [Options.ClockSkew] after its TTL, which is past the holder's
+// deadline. Each token exceeds the one in the Lease and is at least the server's time, and a Lease
+// is deleted only when that time has passed its token. This assumes that the cluster keeps its
+// data, and that nobody revokes the lock or edits its Lease. The servers' clocks must agree within
+// ClockSkew, and must not jump forward or go back behind a deleted token.
+//
 // [Kubernetes]: https://github.com/locker/locker/blob/main/docs/kubernetes.md
 package kubebackend

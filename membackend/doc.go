@@ -11,6 +11,14 @@
 // Importing the package registers the scheme "mem". The URL mem://NAME opens the store with that
 // name, which is created on first use and lasts until the process exits. It has no parameters.
 //
+// # Why it is safe
+//
+// One mutex guards a Store, which grants a key only if it has no holder, or if the holders and the
+// request are all readers. The Store and the holder time a lease on the same clock, so the holder's
+// deadline comes before the expiry. Extend and Release name the request, so they cannot affect a
+// later grant. Each grant increments one counter for its token. This assumes that all users share
+// one Store, because a new one starts again at token 1, and that nobody revokes the lock.
+//
 // # Faults
 //
 // [Store.Lose] ends a lock with a chosen [locker.Reason], and [Store.SetAvailable] simulates an

@@ -21,6 +21,16 @@
 // pgx handles the other parameters and the PG environment variables. Programs that already use pgx
 // can call [New] or [NewFromPool] instead.
 //
+// # Why it is safe
+//
+// The server never grants conflicting advisory locks to two sessions. It would grant them to one
+// session, so the backend sends no attempt on a session that has a conflicting grant of the key. A
+// session's idle timeout covers the TTL of each of its locks, so the holder's deadline comes before
+// the expiry. A release names its token, so repeating it cannot free a later grant. A token is
+// issued while the lock is held, from a source that all sessions share, so it exceeds those of
+// earlier holders. This assumes one primary, and that nothing else ends the session. After a loss
+// of data, tokens rely on the sequence, and on the server's clock having passed the last one.
+//
 // # Tokens
 //
 // Tokens come from a sequence. The backend moves it up to the server's clock, so tokens keep

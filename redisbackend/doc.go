@@ -28,5 +28,22 @@
 // renewal. Until then, only the token protects the resource. [Backend.Review] reports which of these
 // apply to a server.
 //
+// # Why it is safe
+//
+// One atomic script checks that no unexpired lease excludes a request, grants the lock, and stores
+// a token above the previous one. The server starts the TTL after the request was sent, so the
+// holder's deadline comes before the expiry. Extend and Release name the request, so they cannot
+// affect a later grant. This assumes that a key has one primary, which keeps its data, that its
+// clock does not jump forward, and that nobody revokes the lock. Once a key's state is gone, its
+// next token relies on the clock having passed the last one.
+//
+// With [Redlock], each server votes for one request at a time, and a grant or a renewal needs a
+// majority. Any two majorities share a server, so two leases cannot be valid at once. A majority
+// must also accept the grant's token, and the shared server accepts only one above its last. A
+// server that may have lost its votes abstains for [RedlockOptions.Quarantine], which outlasts
+// every TTL, and then accepts only tokens above the time at which that ended. This assumes
+// independent servers that evict no keys, clocks that do not jump forward and that differ by less
+// than the quarantine, and that [RedlockOptions.Durable] is set only if every write is synced.
+//
 // [Redis reference]: https://github.com/locker/locker/blob/main/docs/redis.md
 package redisbackend

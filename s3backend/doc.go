@@ -23,5 +23,17 @@
 //
 // [The guide] has the IAM policy and the number of billed requests.
 //
+// # Why it is safe
+//
+// The backend follows the protocol of [casbackend]. A grant replaces a released or expired object
+// with If-Match, and a missing one is created with If-None-Match, so at most one of several rivals
+// succeeds. A nonce in each body keeps ETags from repeating. The server reports whole seconds, so a
+// lock counts as held for one second plus [Options.ClockSkew] after its TTL, which is past the
+// holder's deadline. Each token exceeds the one in the object and is at least the server's time.
+// This assumes consistent reads and atomic conditional writes, and with [Options.Cleanup], atomic
+// conditional deletes. [New] detects a server that ignores the conditions of a write, but cannot
+// prove atomicity. Nothing else may revoke a lock or delete its object. The servers' clocks must
+// agree within ClockSkew, and must not jump forward or go back behind a deleted token.
+//
 // [The guide]: https://github.com/locker/locker/blob/main/docs/s3.md
 package s3backend

@@ -16,5 +16,16 @@
 //
 // The [manual] covers parameters, permissions and pools.
 //
+// # Why it is safe
+//
+// The backend follows the protocol of package casbackend. A grant writes a key's row only if its
+// lease has ended and its version is still the one that was read. The primary key lets only one
+// rival insert a missing row. The database starts the TTL after the request was sent, so the
+// holder's deadline comes before the expiry. Each token exceeds the one in the row. Before rows are
+// deleted, a floor is raised to cover their tokens, and a new row must exceed it. This assumes one
+// primary that loses no commit in a crash or a failover, that its clock does not jump forward, and
+// that nobody revokes the lock. Tokens also follow that clock, so they increase after a loss of
+// data unless it is set back.
+//
 // [manual]: https://github.com/locker/locker/blob/main/docs/sql.md
 package sqlbackend

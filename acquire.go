@@ -110,7 +110,7 @@ func (c *Client) await(ctx context.Context, key string, s *settings) (l *Lock, e
 	}
 }
 
-// attempt waits for a slot's turn in this process and then at the server, until wait is done.
+// attempt waits for a slot in this process and then at the server, until wait is done.
 // A plain lock is slot 0. The lock keeps the values of ctx.
 func (c *Client) attempt(ctx, wait context.Context, name string, slot int, s *settings) (*Lock, error) {
 	key := slotKey(name, slot)
@@ -118,12 +118,12 @@ func (c *Client) attempt(ctx, wait context.Context, name string, slot int, s *se
 	if err != nil {
 		return nil, err
 	}
-	turn, err := c.takeTurn(wait, key, s)
+	admitted, err := c.awaitAdmission(wait, key, s)
 	if err != nil {
 		return nil, err
 	}
 	req := s.request(key, id.String())
-	l := newLock(ctx, c, s, req, turn)
+	l := newLock(ctx, c, s, req, admitted)
 	l.key, l.slot = name, slot
 	req.Lost = l.lostByBackend
 
@@ -150,7 +150,7 @@ func (c *Client) attempt(ctx, wait context.Context, name string, slot int, s *se
 	c.outage.record(err)
 
 	// The next request does not wait for the withdrawal, which is slow during an outage.
-	if turn {
+	if admitted {
 		backendGaveUp := silent && wait.Err() == nil
 		if backendGaveUp {
 			c.queue.disperse(key)
@@ -165,15 +165,15 @@ func (c *Client) attempt(ctx, wait context.Context, name string, slot int, s *se
 	return nil, err
 }
 
-// takeTurn queues behind this Client's other requests for key. If it returns false and no error, the
-// caller sends its request without the turn.
-func (c *Client) takeTurn(wait context.Context, key string, s *settings) (bool, error) {
+// awaitAdmission queues behind this Client's other requests for key. If it returns false and no
+// error, the caller sends its request without admission.
+func (c *Client) awaitAdmission(wait context.Context, key string, s *settings) (bool, error) {
 	if s.noWait {
-		return c.tryTurn(key, s.shared)
+		return c.tryAdmission(key, s.shared)
 	}
-	turn, err := c.queue.take(wait, key, s.shared)
+	admitted, err := c.queue.take(wait, key, s.shared)
 	if err == nil {
-		return turn, nil
+		return admitted, nil
 	}
 
 	// The wait has ended in the queue, so only a holder in this process can say why.
@@ -188,19 +188,20 @@ func (c *Client) takeTurn(wait context.Context, key string, s *settings) (bool, 
 	}
 }
 
-// tryTurn is takeTurn for a call that does not wait. It fails if a lock of this Client excludes
-// the call. It does not ask the server, so it also fails if that lock was broken since its last renewal.
-func (c *Client) tryTurn(key string, shared bool) (bool, error) {
-	turn, holder := c.queue.try(key, shared)
-	// If the holder expired while the process was stopped, Err ends it, which frees its turn.
+// tryAdmission is awaitAdmission for a call that does not wait. It fails if a lock of this Client
+// excludes the call. It does not ask the server, so it also fails if that lock was broken since its
+// last renewal.
+func (c *Client) tryAdmission(key string, shared bool) (bool, error) {
+	admitted, holder := c.queue.try(key, shared)
+	// If the holder expired while the process was stopped, Err ends it, which makes room.
 	holderEnded := holder != nil && holder.Err() != nil
 	if holderEnded {
-		turn, holder = c.queue.try(key, shared)
+		admitted, holder = c.queue.try(key, shared)
 	}
 	if holder != nil {
 		return false, holder.heldError()
 	}
-	return turn, nil
+	return admitted, nil
 }
 
 // isDefiniteRefusal reports whether err shows that a request has left nothing at the server.

@@ -86,7 +86,7 @@ func (l *Lock) activate(lease Lease, before, now clock.Reading) error {
 		return err
 	}
 	l.state = stateValid
-	if l.turn {
+	if l.admitted {
 		l.client.queue.hold(l)
 	}
 	l.timer = time.AfterFunc(l.untilNextCheck(now), l.onTimer)

@@ -88,8 +88,8 @@ func (c *Client) takeOver(ctx context.Context, t ticket.Fields, s *settings) (*L
 		}
 	})()
 	req := s.request(t.Key, string(c.unsettled.take(t)))
-	turn, _ := c.queue.try(t.Key, false) // without it, a local waiter is already at the server
-	l := newLock(ctx, c, s, req, turn)
+	admitted, _ := c.queue.try(t.Key, false) // if not, a local waiter is already at the server
+	l := newLock(ctx, c, s, req, admitted)
 	l.key = t.Key
 	l.attached = true
 	if s.permits > 1 {
@@ -105,7 +105,7 @@ func (c *Client) takeOver(ctx context.Context, t ticket.Fields, s *settings) (*L
 	if err == nil {
 		return l, nil
 	}
-	if turn {
+	if admitted {
 		c.queue.pass(t.Key)
 	}
 	if errors.Is(err, ErrLost) {

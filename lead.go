@@ -76,7 +76,7 @@ func (c *Client) checkLead(ctx context.Context, key string, fn func(context.Cont
 
 // campaign runs terms until ctx is done, fn resigns, or an error persists.
 func (c *Client) campaign(ctx context.Context, key string, fn func(context.Context, *Lock) error, s *settings) error {
-	// A lost lock leaves c.queue while fn still runs. This turn keeps the Client's other campaigns
+	// A lost lock leaves c.queue while fn still runs. This queue keeps the Client's other campaigns
 	// out until fn has returned.
 	if _, err := c.leaders.take(ctx, key, false); err != nil {
 		return err

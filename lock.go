@@ -27,7 +27,7 @@ type Lock struct {
 	// lease changes it, so that goroutine reads it without mu.
 	mu       sync.Mutex
 	state    lockState     // state.go shows the transitions
-	turn     bool          // the request had a turn in the Client's queue, and passTurn has not run
+	admitted bool          // the request was admitted by the Client's queue, and leaveQueue has not run
 	renewals renewalStatus // how the renewals have gone
 	end      error         // why the lock ended: a *LostError or ErrReleased; nil until then
 	timer    *time.Timer   // runs onTimer; nil until the grant
@@ -76,12 +76,12 @@ func (l *Lock) startHold(now clock.Reading) {
 }
 
 // newLock returns a Lock that has not been granted yet.
-func newLock(ctx context.Context, c *Client, s *settings, req Request, turn bool) *Lock {
+func newLock(ctx context.Context, c *Client, s *settings, req Request, admitted bool) *Lock {
 	l := &Lock{
 		client:   c,
 		settings: s,
 		state:    statePending,
-		turn:     turn,
+		admitted: admitted,
 		lease:    Lease{Key: req.Key, ID: req.ID, Holder: req.Holder},
 		hold:     holdTime{postponed: s.idle},
 	}

@@ -43,7 +43,7 @@ func (l *Lock) keepFor(ctx context.Context, minHold time.Duration, renewalsStopp
 		_ = l.prolong(ctx, ttl) // if the backend refuses, renew instead
 	}
 	l.mu.Lock()
-	l.passTurn()
+	l.leaveQueue()
 	l.mu.Unlock()
 	if l.expiresBefore(until) {
 		l.client.work.Go(func() {

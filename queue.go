@@ -7,59 +7,60 @@ import (
 	"time"
 )
 
-// queue limits the requests that a Client sends for one key. A goroutine that may send one has a
-// turn. The others wait here in FIFO order, and put no load on the server.
+// queue limits the requests that a Client sends for one key. A goroutine that may send one is
+// admitted. The others wait here in FIFO order, and put no load on the server.
 //
-// An exclusive request has the only turn, and keeps it until its lock ends. Readers have turns
+// An exclusive request is admitted alone, and stays so until its lock ends. Readers are admitted
 // together, and only until they are granted. The writer behind them then waits at the server, where
 // it also stops the readers of other processes.
 //
-// A lock that nothing renews also gives up its turn when it is granted. The Client would not notice
-// if it were revoked, so only the server can tell the next request whether the key is still held.
+// A lock that nothing renews also gives up its admission when it is granted. The Client would not
+// notice if it were revoked, so only the server can tell the next request whether the key is still
+// held.
 type queue struct {
 	mu    sync.Mutex
 	lines map[string]*line // only keys that are requested or held
 }
 
-// maxReaderTurns is the most readers of one key that wait at the server.
-const maxReaderTurns = 16
+// maxAdmittedReaders is the most readers of one key that wait at the server.
+const maxAdmittedReaders = 16
 
 // line is the queue of one key.
 type line struct {
-	waiting list.List // of *place: the goroutines that have no turn yet
+	waiting list.List // of *place: the goroutines that are not admitted yet
 
-	turns  int  // how many turns are taken
-	shared bool // if any are: readers have them, not a writer
+	admitted int  // how many requests are admitted
+	shared   bool // if any are: they are readers, not a writer
 
-	holder  *Lock              // the lock that has kept its turn; nil until one is granted
-	others  map[*Lock]struct{} // the locks that gave up their turn when they were granted
+	holder  *Lock              // the lock that has kept its admission; nil until one is granted
+	others  map[*Lock]struct{} // the locks that gave up their admission when they were granted
 	writers int                // how many of the others are exclusive
 }
 
 // place is one goroutine that waits in a line.
 type place struct {
-	called chan struct{} // closed when the wait is over
-	shared bool          // the waiter is a reader
-	turn   bool          // the waiter received a turn; false after disperse
+	called   chan struct{} // closed when the wait is over
+	shared   bool          // the waiter is a reader
+	admitted bool          // the waiter was admitted; false after disperse
 
 	deadline time.Time // of its wait; zero if it has none
 }
 
-// hasTurnFor reports whether a turn is free for a reader or a writer.
-func (l *line) hasTurnFor(shared bool) bool {
-	if l.turns == 0 {
+// hasRoomFor reports whether a reader or a writer can join the admitted requests.
+func (l *line) hasRoomFor(shared bool) bool {
+	if l.admitted == 0 {
 		return true
 	}
 	onlyReaders := shared && l.shared
-	return onlyReaders && l.turns < maxReaderTurns
+	return onlyReaders && l.admitted < maxAdmittedReaders
 }
 
-// admits reports whether a new request can have a turn at once, without overtaking a waiter.
-func (l *line) admits(shared bool) bool { return l.waiting.Len() == 0 && l.hasTurnFor(shared) }
+// admits reports whether a new request can be admitted at once, without overtaking a waiter.
+func (l *line) admits(shared bool) bool { return l.waiting.Len() == 0 && l.hasRoomFor(shared) }
 
-// enter takes a turn, which must be free.
+// enter admits a request, for which there must be room.
 func (l *line) enter(shared bool) {
-	l.turns++
+	l.admitted++
 	l.shared = shared
 }
 
@@ -79,9 +80,9 @@ func (l *line) findHolder(match func(*Lock) bool) *Lock {
 // anyLock matches every lock in findHolder and holderOf.
 func anyLock(*Lock) bool { return true }
 
-// take waits for a turn or until ctx is done. After disperse it returns false and no error, and the
-// caller proceeds without a turn.
-func (q *queue) take(ctx context.Context, key string, shared bool) (turn bool, err error) {
+// take waits for admission or until ctx is done. After disperse it returns false and no error, and the
+// caller proceeds without admission.
+func (q *queue) take(ctx context.Context, key string, shared bool) (admitted bool, err error) {
 	q.mu.Lock()
 	l := q.line(key)
 	if l.admits(shared) {
@@ -96,15 +97,15 @@ func (q *queue) take(ctx context.Context, key string, shared bool) (turn bool, e
 
 	select {
 	case <-p.called:
-		return p.turn, nil
+		return p.admitted, nil
 	case <-ctx.Done():
 	}
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	select {
 	case <-p.called:
-		if p.turn { // the turn arrived together with the cancellation
-			l.turns--
+		if p.admitted { // the admission arrived together with the cancellation
+			l.admitted--
 			q.advance(key, l)
 		}
 	default:
@@ -114,16 +115,16 @@ func (q *queue) take(ctx context.Context, key string, shared bool) (turn bool, e
 	return false, ctx.Err()
 }
 
-// try takes a turn if one is free. Otherwise it returns a lock that excludes the request, or nil if
-// only the server can tell.
+// try admits a request if it need not wait. Otherwise it returns a lock that excludes the request,
+// or nil if only the server can tell.
 func (q *queue) try(key string, shared bool) (taken bool, holder *Lock) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	l := q.line(key)
 	holder = l.findHolder((*Lock).isRenewed)
 	// A reader is excluded by a writer that holds the key, and by one that waits for its readers.
-	writerHasTurn := l.turns > 0 && !l.shared
-	excluded := holder != nil && (!shared || writerHasTurn)
+	writerAdmitted := l.admitted > 0 && !l.shared
+	excluded := holder != nil && (!shared || writerAdmitted)
 	if excluded {
 		return false, holder
 	}
@@ -147,13 +148,13 @@ func (q *queue) line(key string) *line {
 	return l
 }
 
-// hold records that a request with a turn has been granted. The lock must call leave when it ends.
+// hold records that an admitted request has been granted. The lock must call leave when it ends.
 func (q *queue) hold(lock *Lock) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	l := q.lines[lock.Key()]
-	keepsTurn := !lock.Shared() && lock.isRenewed()
-	if keepsTurn {
+	staysAdmitted := !lock.Shared() && lock.isRenewed()
+	if staysAdmitted {
 		l.holder = lock
 		return
 	}
@@ -164,7 +165,7 @@ func (q *queue) hold(lock *Lock) {
 	if !lock.Shared() {
 		l.writers++
 	}
-	l.turns--
+	l.admitted--
 	q.advance(lock.Key(), l)
 }
 
@@ -176,7 +177,7 @@ func (q *queue) leave(lock *Lock) {
 	switch {
 	case l.holder == lock:
 		l.holder = nil
-		l.turns = 0 // it had the only turn
+		l.admitted = 0 // it was admitted alone
 	case !lock.Shared():
 		l.writers--
 	}
@@ -224,10 +225,10 @@ func (q *queue) inUse(key string) bool {
 	if !ok {
 		return false
 	}
-	return l.turns > 0 || l.findHolder((*Lock).isRenewed) != nil
+	return l.admitted > 0 || l.findHolder((*Lock).isRenewed) != nil
 }
 
-// waiters returns how many goroutines wait for a turn, and how many have one and await the server.
+// waiters returns how many goroutines wait for admission, and how many have it and await the server.
 func (q *queue) waiters(key string) (queued, sent int) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
@@ -238,10 +239,10 @@ func (q *queue) waiters(key string) (queued, sent int) {
 	case l.holder != nil:
 		return l.waiting.Len(), 0
 	}
-	return l.waiting.Len(), l.turns
+	return l.waiting.Len(), l.admitted
 }
 
-// deadlines returns those of the goroutines that wait for a turn, in order.
+// deadlines returns those of the goroutines that wait for admission, in order.
 func (q *queue) deadlines(key string) (deadlines []time.Time) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
@@ -253,12 +254,12 @@ func (q *queue) deadlines(key string) (deadlines []time.Time) {
 	return deadlines
 }
 
-// pass gives up a turn that has no lock.
+// pass gives up an admission that has no lock.
 func (q *queue) pass(key string) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	l := q.lines[key]
-	l.turns--
+	l.admitted--
 	q.advance(key, l)
 }
 
@@ -272,24 +273,24 @@ func (q *queue) disperse(key string) {
 		p := l.waiting.Remove(l.waiting.Front()).(*place)
 		close(p.called)
 	}
-	l.turns--
+	l.admitted--
 	q.advance(key, l)
 }
 
-// advance hands out the free turns, and forgets a line that is unused. The caller holds q.mu.
+// advance admits the waiters that have room, and forgets a line that is unused. The caller holds q.mu.
 func (q *queue) advance(key string, l *line) {
 	for l.waiting.Len() > 0 {
 		first := l.waiting.Front()
 		p := first.Value.(*place)
-		if !l.hasTurnFor(p.shared) {
+		if !l.hasRoomFor(p.shared) {
 			break
 		}
 		l.waiting.Remove(first)
 		l.enter(p.shared)
-		p.turn = true
+		p.admitted = true
 		close(p.called)
 	}
-	unused := l.turns == 0 && len(l.others) == 0
+	unused := l.admitted == 0 && len(l.others) == 0
 	if unused {
 		delete(q.lines, key)
 	}

@@ -99,7 +99,7 @@ func (l *Lock) giveUp(ctx context.Context, minHold time.Duration) error {
 	// Let the next local waiter start now, so that the backend can pipeline its acquire with this
 	// release. If the acquire arrives first, it waits at the server.
 	l.mu.Lock()
-	l.passTurn()
+	l.leaveQueue()
 	l.mu.Unlock()
 	if l.settings.permits > 1 { // a permit is offered to the next caller only after its release
 		ctx = backlog.With(ctx, func() []time.Time { return l.client.semaphores.deadlines(l) })

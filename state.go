@@ -91,7 +91,7 @@ func (l *Lock) lose(reason Reason, now clock.Reading) {
 			l.reportLoss()
 		}
 	})
-	l.passTurn()
+	l.leaveQueue()
 	if reason == ReasonExpired || reason == ReasonMaxHold {
 		// The server may still hold the lease. Leaving it there gives the work time to stop.
 		l.scheduleCleanup(l.expiry(), now.Mono)
@@ -136,7 +136,7 @@ func (l *Lock) scheduleCleanup(at, now time.Time) {
 func (l *Lock) forget() {
 	l.mu.Lock()
 	l.state = stateGone
-	l.passTurn()
+	l.leaveQueue()
 	l.mu.Unlock()
 	if l.settings.permits > 1 {
 		l.client.semaphores.released(l)
@@ -144,11 +144,11 @@ func (l *Lock) forget() {
 	l.client.drop(l)
 }
 
-// passTurn removes the lock from the Client's queue, so that it no longer holds back local requests
+// leaveQueue removes the lock from the Client's queue, so that it no longer holds back local requests
 // for its key. Only the first call has an effect. The caller holds l.mu.
-func (l *Lock) passTurn() {
-	if l.turn {
-		l.turn = false
+func (l *Lock) leaveQueue() {
+	if l.admitted {
+		l.admitted = false
 		l.client.queue.leave(l)
 	}
 }

@@ -38,8 +38,8 @@ var (
 	lockTrips         = figure{"round trips to acquire and release", "", true}
 	handoffTrips      = figure{"round trips per handoff", "", true}
 	throughput        = figure{"throughput", "locks/s", false}
-	unfairness        = figure{"most / fewest turns of a goroutine", "", true}
-	starved           = figure{"goroutines without a turn", "", true}
+	unfairness        = figure{"most / fewest grants of a goroutine", "", true}
+	starved           = figure{"goroutines without a grant", "", true}
 	heapPerLock       = figure{"heap bytes per lock", "", true}
 	goroutinesPerLock = figure{"goroutines per lock", "", true}
 

@@ -76,20 +76,20 @@ func (b *bench) runConcurrently(ctx context.Context, p peer, n int, key func() s
 		return nil, err
 	}
 	span := b.short(time.Second)
-	turns, err := contend(ctx, c, key, n, span)
-	return throughputValues(turns, span), err
+	grants, err := contend(ctx, c, key, n, span)
+	return throughputValues(grants, span), err
 }
 
-// throughputValues converts each goroutine's number of turns to the values of throughputFigures.
-func throughputValues(turns []float64, span time.Duration) []float64 {
+// throughputValues converts each goroutine's number of grants to the values of throughputFigures.
+func throughputValues(grants []float64, span time.Duration) []float64 {
 	var total, none float64
-	for _, n := range turns {
+	for _, n := range grants {
 		total += n
 		if n == 0 {
 			none++
 		}
 	}
-	return []float64{total / span.Seconds(), slices.Max(turns) / max(1, slices.Min(turns)), none}
+	return []float64{total / span.Seconds(), slices.Max(grants) / max(1, slices.Min(grants)), none}
 }
 
 // contend takes and releases a lock in several goroutines for a while, and tells how often each had it.

@@ -93,7 +93,7 @@ func (b *Backend) postNotice(ctx context.Context, key string, behind uint64) {
 const pollsBeforeNotice = 4
 
 // demand follows the calls of this Backend for one key, since it last had that key. It spans calls,
-// so that a process that repeats tries or short waits gets its turn too.
+// so that a process that repeats tries or short waits gets the key too.
 type demand struct {
 	mu sync.Mutex
 	demandState

@@ -2,9 +2,9 @@ package job
 
 import "time"
 
-// A wrong zone or offset can put two turns of a schedule into one period, so that the second is
-// skipped. That call cannot tell whether it is a turn or a retry. It only notes its time in the
-// record, and the next run warns if nothing has run in its place.
+// A wrong zone or offset can put two runs of a schedule into one period, so that the second is
+// skipped. That call cannot tell whether it is a scheduled run or a retry. It only notes its time
+// in the record, and the next run warns if nothing has run in its place.
 
 // hostZone returns the zone in which a scheduler on this host counts days. Tests replace it.
 var hostZone = func() *time.Location { return time.Local }
@@ -33,9 +33,9 @@ func (s *state) doubtful(j Job) bool {
 	return s.missesLocalPeriod(j) || j.spansPeriod(last.Started, j.At, retryWindow)
 }
 
-// lostTurn returns a warning for a call that is about to run, if the doubtful skip before it has cost
-// the schedule a turn. Otherwise it returns "".
-func (s *state) lostTurn(j Job) string {
+// lostRun returns a warning for a call that is about to run, if the doubtful skip before it has cost
+// the schedule a run. Otherwise it returns "".
+func (s *state) lostRun(j Job) string {
 	skipped := j
 	skipped.At = s.DoubtfulSkip
 	if j.Force || skipped.At.IsZero() || !s.doubtful(skipped) { // the settings may have been corrected

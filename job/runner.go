@@ -69,7 +69,7 @@ func (r *runner) run(ctx context.Context, lock *locker.Lock) error {
 	if ctx.Err() != nil {
 		return context.Cause(ctx)
 	}
-	if warning := r.state.lostTurn(r.job); warning != "" {
+	if warning := r.state.lostRun(r.job); warning != "" {
 		r.warn(ctx, warning, "skipped", r.state.DoubtfulSkip.In(hostZone()).Format(time.RFC3339))
 	}
 	if r.state.isLateRetry(r.period, r.job) {

@@ -59,7 +59,7 @@ func (b *Backend) awaitUnrenewedWriter(ctx context.Context, r *request) error {
 }
 
 // try makes one attempt on a shared session, without waiting on the server. A shared session holds
-// many locks, of readers or writers. If queued is true, the request has waited its turn, and does
+// many locks, of readers or writers. If queued is true, the request has waited in the queue, and does
 // not yield to other waiters.
 //
 // The server would grant a session the same advisory lock twice, in either mode. So try sends

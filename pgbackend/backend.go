@@ -68,7 +68,7 @@ type Backend struct {
 	joined   int                     // the number of grants with grant.joined
 	rounds   map[int64]*readersRound // by lock ID
 
-	keptSessions int       // the waiters' sessions that do not take turns; see awaitRounds
+	keptSessions int       // the waiters' sessions that are exempt from rotation; see awaitRounds
 	blocked      error     // set while a migration has locked the token sequence
 	nextProbe    time.Time // when one attempt may check whether it still has
 }

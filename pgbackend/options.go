@@ -40,7 +40,7 @@ type Options struct {
 	Logger *slog.Logger
 	// MaxConns is the maximum number of connections. It must be at least Waiters + 2.
 	// From Waiters + 4, one is set aside for records, and from Waiters + 7, two. Below that, records
-	// take turns with waiters. The default is Waiters + 8.
+	// share the waiters' connections. The default is Waiters + 8.
 	MaxConns int
 	// MaxLocks is the maximum number of locks held at once. Past it, Acquire fails. The default
 	// depends on the size of the server's lock table, and is 3,000 with default settings.

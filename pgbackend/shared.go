@@ -13,15 +13,15 @@ import (
 // rejoinPause is how long readers let a writer take to queue again after its round has ended.
 const rejoinPause = 20 * time.Millisecond
 
-// turn is the result of a round that leaves the attempt to a shared session.
-type turn uint8
+// roundResult is the result of a round that leaves the attempt to a shared session.
+type roundResult uint8
 
 const (
-	// turnUnsure means that no writer was in the way. One may be between two rounds, if it is of
-	// an earlier version or has to take turns, so the attempt is delayed and yields to waiters.
-	turnUnsure turn = iota
-	turnMissed      // the key is still busy
-	turnFirst       // the key is free, and the waiter's session holds off other requests
+	// roundUnsure means that no writer was in the way. One may be between two rounds, if it is of
+	// an earlier version or has to give up its session, so the attempt is delayed and yields to waiters.
+	roundUnsure roundResult = iota
+	roundMissed             // the key is still busy
+	roundFirst              // the key is free, and the waiter's session holds off other requests
 )
 
 // readersRound is a round that one reader waits for all of this Backend's readers of a key. They
@@ -29,7 +29,7 @@ const (
 type readersRound struct {
 	leader *request
 	done   chan struct{}
-	turn   turn // valid when done is closed
+	result roundResult // valid when done is closed
 }
 
 // waitShared is wait for a reader.
@@ -42,37 +42,37 @@ func (b *Backend) waitShared(ctx context.Context, r *request) error {
 	}
 	b.mu.Unlock()
 	if round.leader == r {
-		defer b.endRound(r, turnUnsure) // if it fails, the others try for themselves
+		defer b.endRound(r, roundUnsure) // if it fails, the others try for themselves
 		return b.wait(ctx, r)
 	}
 	if err := await(ctx, round.done); err != nil {
 		return err
 	}
-	return b.takeTurn(ctx, r, round.turn)
+	return b.tryAfterRound(ctx, r, round.result)
 }
 
 // endRound passes a result to the readers that r leads, if any.
-func (b *Backend) endRound(r *request, t turn) {
+func (b *Backend) endRound(r *request, result roundResult) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	if round := b.rounds[r.key.Lock]; round != nil && round.leader == r {
 		delete(b.rounds, r.key.Lock)
-		round.turn = t
+		round.result = result
 		close(round.done)
 	}
 }
 
-// takeTurn tries the key on a shared session, unless the round has shown that it is busy.
-func (b *Backend) takeTurn(ctx context.Context, r *request, t turn) error {
-	switch t {
-	case turnMissed:
+// tryAfterRound tries the key on a shared session, unless the round has shown that it is busy.
+func (b *Backend) tryAfterRound(ctx context.Context, r *request, result roundResult) error {
+	switch result {
+	case roundMissed:
 		return r.held()
-	case turnUnsure:
+	case roundUnsure:
 		if !pace.Sleep(ctx, rejoinPause) {
 			return ctx.Err()
 		}
 	}
-	return b.try(ctx, r, t == turnFirst)
+	return b.try(ctx, r, result == roundFirst)
 }
 
 // awaitRounds waits for the reply to a waiting statement. While readers hold the key, a writer
@@ -111,7 +111,7 @@ func (b *Backend) awaitRounds(
 	}
 }
 
-// keepSession exempts a waiter's session from taking turns until returnSession, unless it is the last.
+// keepSession exempts a waiter's session from rotation until returnSession, unless it is the last.
 func (b *Backend) keepSession() bool {
 	b.mu.Lock()
 	defer b.mu.Unlock()

@@ -16,7 +16,7 @@ import (
 // CONCURRENTLY, and a dead waiter leaves the queue at the end of its round.
 const (
 	maxWait        = 375 * time.Millisecond  // for the queue lock, and again for the key's lock
-	minWait        = 20 * time.Millisecond   // the same when many requests take turns
+	minWait        = 20 * time.Millisecond   // the same when many requests need a session
 	replyMargin    = 500 * time.Millisecond  // for the network, and a busy server
 	roundTimeout   = 2*maxWait + replyMargin // then the session is presumed dead
 	cancelInterval = 10 * time.Millisecond   // between tries to cancel an abandoned round
@@ -65,7 +65,7 @@ func (b *Backend) wait(ctx context.Context, r *request) error {
 }
 
 // waitLimit returns how long a round waits for each lock. It divides maxWait among this request and
-// those that are queued for a waiter's session, so that each soon has its turn.
+// those that are queued for a waiter's session, so that each soon gets one.
 func waitLimit(queued int) time.Duration {
 	share := maxWait / time.Duration(1+queued)
 	return max(share, minWait)
@@ -106,21 +106,21 @@ func (b *Backend) waitThenTry(ctx context.Context, r *request, slot *pool.Slot, 
 	}
 	abortIfForeign(slot, err)
 	mayHold := first || err != nil
-	// The session leaves the queue only after takeTurn, so that nobody can get in between.
+	// The session leaves the queue only after tryAfterRound, so that nobody can get in between.
 	defer b.gate.Go(func(ctx context.Context) { b.leaveQueue(ctx, r, slot, mayHold, left) })
 	if err != nil {
 		return err
 	}
 	open, _ := flag(rows, query.RowOpen)
-	t := turnMissed
+	result := roundMissed
 	switch {
 	case first:
-		t = turnFirst
+		result = roundFirst
 	case open:
-		t = turnUnsure
+		result = roundUnsure
 	}
-	b.endRound(r, t)
-	return b.takeTurn(ctx, r, t)
+	b.endRound(r, result)
+	return b.tryAfterRound(ctx, r, result)
 }
 
 // leaveQueue frees the locks that the session may have kept, and then the waiter's slot.

@@ -110,8 +110,8 @@ func work(text string, in io.Reader, out io.Writer) error {
 	for hand := range hands {
 		luck := rand.New(rand.NewPCG(w.Seed, uint64(w.Worker<<32|w.Life<<8|hand)))
 		work.Go(func() {
-			turns := w.Processes * hands
-			for i := ((w.Worker-1)*hands + hand) * len(w.Keys) / turns; ctx.Err() == nil; i++ {
+			allHands := w.Processes * hands
+			for i := ((w.Worker-1)*hands + hand) * len(w.Keys) / allHands; ctx.Err() == nil; i++ {
 				w.use(ctx, luck, w.Keys[i%len(w.Keys)])
 			}
 		})

@@ -11,8 +11,8 @@ import (
 // connLimit enforces Harness.MaxConns. How many connections a check needs depends on the backend, so
 // a check that reaches the limit is stopped, and starts over by itself.
 type connLimit struct {
-	open  atomic.Int64
-	turns sync.RWMutex // held for reading by a check that runs among others
+	open    atomic.Int64
+	running sync.RWMutex // held for reading by a check that runs among others
 }
 
 var errCrowded = errors.New("conformance: the suite has reached Harness.MaxConns")
@@ -39,11 +39,11 @@ func (s *suite) once(ctx context.Context, r check) Result {
 		return s.runTrial(ctx, s.newTrial(r))
 	}
 	var result Result
-	for _, turn := range []sync.Locker{s.conns.turns.RLocker(), &s.conns.turns} {
-		turn.Lock()
+	for _, mode := range []sync.Locker{s.conns.running.RLocker(), &s.conns.running} {
+		mode.Lock()
 		t := s.newTrial(r)
 		result = s.runTrial(ctx, t)
-		turn.Unlock()
+		mode.Unlock()
 		if !t.crowded.Load() {
 			return result
 		}

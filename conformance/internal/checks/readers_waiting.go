@@ -65,7 +65,7 @@ func writerDies(t *trial, key string) {
 	dead := t.lineUp(1, observer, key)
 	waiter := t.queueUp(second, net, observer, key, 2, asReader, ttl(t.long))
 	dead.net.Cut()
-	t.leave(holder) // a backend may notice a dead waiter only when its turn comes
+	t.leave(holder) // a backend may notice a dead waiter only when it is first in the queue
 	t.release(second, t.granted(waiter, "a reader gets the key after a dead writer"))
 }
 

@@ -122,7 +122,7 @@ func (s *Sender) sendAll(ctx context.Context, ids []clientv3.LeaseID) ([]Reply, 
 	}
 	reusable := s.idle // nil once an idle stream has failed
 	for {
-		// Prefer an idle stream. Without one, take whichever comes first: one, or a turn to open one.
+		// Prefer an idle stream. Without one, take whichever comes first: one, or permission to open one.
 		var idle *stream
 		select {
 		case idle = <-reusable:

@@ -27,7 +27,7 @@ const MaxBatch = 64
 // the window.
 const (
 	checkWindow   = 20 * time.Millisecond // a renewal has most of a TTL to spare
-	pollWindow    = 5 * time.Millisecond  // a poll may find that a waiter's turn has come
+	pollWindow    = 5 * time.Millisecond  // a poll may find that a waiter can have the lock
 	removalWindow = time.Millisecond      // the caller and the next holder wait for a removal
 	// directRemovals is how many concurrent removals are sent without a window.
 	directRemovals = 8

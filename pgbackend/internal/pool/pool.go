@@ -41,7 +41,7 @@ type Config struct {
 	Tokens  *token.Source
 	Holders int // the maximum number of sessions that hold locks
 	Waiters int // the maximum number of sessions that wait
-	Records int // the maximum number of sessions for Exec; with 0, it takes turns with the waiters
+	Records int // the maximum number of sessions for Exec; with 0, it shares the waiters' sessions
 	// ListenFrom is the number of locks from which a session listens for break requests without
 	// waiting for ListenDelay. With 0, it never listens.
 	ListenFrom int
@@ -179,7 +179,7 @@ func (p *Pool) vacant(role string) *Member {
 // ReserveWaiter returns a slot that has a session to itself, and the number of callers that are
 // still queued for one. Callers are served in order.
 func (p *Pool) ReserveWaiter(ctx context.Context, need Need) (_ *Slot, queued int, err error) {
-	if err := p.awaitTurn(ctx); err != nil {
+	if err := p.awaitWaiterPlace(ctx); err != nil {
 		return nil, 0, err
 	}
 	p.mu.Lock()
@@ -200,8 +200,8 @@ func (p *Pool) Queued() int {
 	return p.queued
 }
 
-// awaitTurn takes a place in p.waiters, which the session's stopWaiting returns.
-func (p *Pool) awaitTurn(ctx context.Context) (err error) {
+// awaitWaiterPlace takes a place in p.waiters, which the session's stopWaiting returns.
+func (p *Pool) awaitWaiterPlace(ctx context.Context) (err error) {
 	p.mu.Lock()
 	p.queued++
 	p.mu.Unlock()
@@ -216,11 +216,11 @@ func (p *Pool) awaitTurn(ctx context.Context) (err error) {
 	return err
 }
 
-// awaitRecordTurn takes a place in p.records. If that is p.waiters, the caller counts as queued, so
+// awaitRecordPlace takes a place in p.records. If that is p.waiters, the caller counts as queued, so
 // that a writer that waits for readers gives up its session.
-func (p *Pool) awaitRecordTurn(ctx context.Context) error {
+func (p *Pool) awaitRecordPlace(ctx context.Context) error {
 	if p.cfg.Records == 0 {
-		return p.awaitTurn(ctx)
+		return p.awaitWaiterPlace(ctx)
 	}
 	select {
 	case p.records <- struct{}{}:
@@ -244,7 +244,7 @@ func (p *Pool) Exec(ctx context.Context, sql string) ([]wire.Row, error) {
 }
 
 func (p *Pool) execOnce(ctx context.Context, sql string) ([]wire.Row, error) {
-	if err := p.awaitRecordTurn(ctx); err != nil {
+	if err := p.awaitRecordPlace(ctx); err != nil {
 		return nil, err
 	}
 	p.mu.Lock()

@@ -27,7 +27,7 @@ type Slot struct {
 
 	need       Need
 	ready      *task         // done when the session can serve the slot
-	turns      chan struct{} // the semaphore in which it has a place while it is the session's waiter
+	semaphore  chan struct{} // the semaphore in which it has a place while it is the session's waiter
 	attempting bool          // it holds a place in attempts
 }
 
@@ -161,11 +161,11 @@ func (s *Slot) Free() {
 	}
 }
 
-// monopolize gives the slot its session to itself. The caller has taken a place in turns, which
+// monopolize gives the slot its session to itself. The caller has taken a place in semaphore, which
 // stopWaiting returns. It requires pool.mu.
-func (s *Slot) monopolize(turns chan struct{}) {
+func (s *Slot) monopolize(semaphore chan struct{}) {
 	s.waiter = s
-	s.turns = turns
+	s.semaphore = semaphore
 }
 
 // endAttempt makes room for the next attempt and the next waiter. It requires pool.mu.
@@ -180,7 +180,7 @@ func (s *Slot) endAttempt() {
 // stopWaiting lets the next waiter have a session. It requires pool.mu.
 func (s *Member) stopWaiting() {
 	if s.waiter != nil {
-		<-s.waiter.turns
+		<-s.waiter.semaphore
 		s.waiter = nil
 	}
 }

@@ -1,4 +1,4 @@
-// Package notify delivers the events that scripts publish: that a waiter's turn may have come, and
+// Package notify delivers the events that scripts publish: that a waiter may now get the lock, and
 // that a lock was broken. Events only save time. If one is lost, the next poll or renewal finds out.
 package notify
 

@@ -217,7 +217,7 @@ func (c chunks) DeleteRecord(ctx context.Context, key string) error {
 	})
 }
 
-// maxParallel is half of a Limiter's otherSlots, so that one call leaves room for acquires.
+// maxParallel is half of a Limiter's otherPlaces, so that one call leaves room for acquires.
 const maxParallel = 4
 
 // inParallel calls f for 0 to n-1, a few at a time, and returns one of the errors.

@@ -10,12 +10,12 @@ import (
 )
 
 // Limiter bounds the requests of a Store whose client has no such bound, as is usual with HTTP.
-// It has 16 slots for updates of existing records, including the reads of a renewal or release, and 8
+// It has 16 places for updates of existing records, including the reads of a renewal or release, and 8
 // for all other requests. Polls and clean-up cannot delay a renewal, and at most 16 grants and
 // releases are ahead of it. See [Send].
 type Limiter struct {
-	updates, others slots
-	admitted        slots // taken before updates, except by renewals
+	updates, others places
+	admitted        places // taken before updates, except by renewals
 	grace           time.Duration
 	closeIdle       func()
 	gate            *backend.Gate
@@ -24,8 +24,8 @@ type Limiter struct {
 }
 
 const (
-	updateSlots = 16
-	otherSlots  = 8
+	updatePlaces = 16
+	otherPlaces  = 8
 )
 
 // suspectAfter is how long a request must have run before its caller's timeout casts doubt on the idle
@@ -35,11 +35,11 @@ const suspectAfter = pace.Silence * 3 / 4
 // renewalKey marks the context of a renewal.
 type renewalKey struct{}
 
-// slots is a semaphore that serves its waiters in order.
-type slots chan struct{}
+// places is a semaphore that serves its waiters in order.
+type places chan struct{}
 
-// take takes one slot of each semaphore in turn, or none if ctx ends first.
-func take(ctx context.Context, path []slots) error {
+// take takes one place in each semaphore in turn, or none if ctx ends first.
+func take(ctx context.Context, path []places) error {
 	for i, s := range path {
 		select {
 		case s <- struct{}{}:
@@ -51,21 +51,21 @@ func take(ctx context.Context, path []slots) error {
 	return nil
 }
 
-func giveBack(path []slots) {
+func giveBack(path []places) {
 	for _, s := range path {
 		<-s
 	}
 }
 
 // path returns the semaphores that a request must pass.
-func (l *Limiter) path(ctx context.Context, update bool) []slots {
+func (l *Limiter) path(ctx context.Context, update bool) []places {
 	switch {
 	case ctx.Value(renewalKey{}) != nil:
-		return []slots{l.updates}
+		return []places{l.updates}
 	case update || backend.IsForHolder(ctx):
-		return []slots{l.admitted, l.updates}
+		return []places{l.admitted, l.updates}
 	}
-	return []slots{l.others}
+	return []places{l.others}
 }
 
 // NewLimiter returns a Limiter that lets a request run for grace after its caller has given up.
@@ -79,9 +79,9 @@ func NewLimiter(grace time.Duration, closeIdle func()) *Limiter {
 	}
 	gate := backend.NewGate()
 	return &Limiter{
-		updates:   make(slots, updateSlots),
-		admitted:  make(slots, updateSlots),
-		others:    make(slots, otherSlots),
+		updates:   make(places, updatePlaces),
+		admitted:  make(places, updatePlaces),
+		others:    make(places, otherPlaces),
 		grace:     grace,
 		closeIdle: closeIdle,
 		gate:      gate,
@@ -95,8 +95,8 @@ func (l *Limiter) Close() {
 	l.gate.Wait()
 }
 
-// Send waits for a slot of l and calls request, which has ten seconds. It returns as soon as ctx is
-// done, but the slot stays taken until request returns. If request was not called, the error matches
+// Send waits for a place in l and calls request, which has ten seconds. It returns as soon as ctx is
+// done, but the place stays taken until request returns. If request was not called, the error matches
 // locker.ErrRefused. Set update for a Put of an existing record.
 //
 // Request must read the whole reply before it returns. It can outlive Send, so it must share no

@@ -21,7 +21,7 @@ var repeatPauses = [...]time.Duration{10 * time.Millisecond, 100 * time.Millisec
 
 // repeatBudget is the most that an outage adds to a Backend's reads, and to its writes. It lets every
 // request that a Limiter has in flight fail twice.
-const repeatBudget = 2 * (updateSlots + otherSlots)
+const repeatBudget = 2 * (updatePlaces + otherPlaces)
 
 // repeater repeats calls after transient errors. Each repeat draws on a budget, which only calls that
 // reach the store refill. The zero value has a full budget.

@@ -100,7 +100,7 @@ func TestAbandonedSilentRenewalsFreeTheirSlots(t *testing.T) {
 		hurried, cancel := context.WithTimeout(renewal, timeout)
 		defer cancel()
 		start := time.Now()
-		for range updateSlots {
+		for range updatePlaces {
 			go func() {
 				_, _ = Send(hurried, l, true, func(ctx context.Context) (struct{}, error) {
 					<-ctx.Done()

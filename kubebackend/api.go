@@ -53,7 +53,7 @@ func (a *api) repeat(ctx context.Context, method, path string, body []byte) (r r
 	return r, err
 }
 
-var errPaused = errors.New("a pause began while the request waited for a slot")
+var errPaused = errors.New("a pause began while the request waited for a place")
 
 // do sends a request once, and returns its reply, along with a *statusError if it is not a success.
 func (a *api) do(ctx context.Context, method, path string, body []byte) (reply, error) {

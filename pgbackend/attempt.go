@@ -70,17 +70,17 @@ func (b *Backend) try(ctx context.Context, r *request, queued bool) error {
 		if err != nil {
 			return err
 		}
-		slot, err := b.pool.Reserve(ctx, r.need(), prefer)
+		reservation, err := b.pool.Reserve(ctx, r.need(), prefer)
 		if err != nil {
 			return err
 		}
 		b.mu.Lock()
 		if b.rival(r) != nil { // one appeared while the session was being chosen
 			b.mu.Unlock()
-			slot.Free()
+			reservation.Free()
 			continue
 		}
-		a, err := b.send(ctx, r, slot, "", queued)
+		a, err := b.send(ctx, r, reservation, "", queued)
 		b.mu.Unlock()
 		if err != nil {
 			return err
@@ -129,7 +129,7 @@ func (b *Backend) releasingSession(key query.Key) *pool.Member {
 	var newest *pool.Member
 	for _, g := range b.grants[key.Lock] {
 		if g.state.releaseInFlight() {
-			newest = g.slot.Member
+			newest = g.reservation.Member
 		}
 	}
 	return newest
@@ -162,20 +162,25 @@ type attempt struct {
 	previous *grant // the grant whose release precedes it on the same session
 }
 
-// send sends an acquire statement, which takes over the slot. If wait is not empty, it is the SQL
-// with which the statement first waits for the key. Send requires b.mu.
-func (b *Backend) send(ctx context.Context, r *request, slot *pool.Slot, wait string, queued bool) (attempt, error) {
+// send sends an acquire statement, which takes over the reservation. If wait is not empty, it is
+// the SQL with which the statement first waits for the key. Send requires b.mu.
+func (b *Backend) send(
+	ctx context.Context, r *request, reservation *pool.Reservation, wait string, queued bool,
+) (attempt, error) {
 	if err := b.admit(ctx, r); err != nil {
-		slot.Free()
+		reservation.Free()
 		return attempt{}, err
 	}
-	g := &grant{backend: b, request: r, slot: slot, state: stateTrying, start: b.clock.Now(), ended: make(chan struct{})}
+	g := &grant{
+		backend: b, request: r, reservation: reservation,
+		state: stateTrying, start: b.clock.Now(), ended: make(chan struct{}),
+	}
 	a := attempt{grant: g, waits: wait != "", above: b.tokens.Highest()}
 	if a.waits {
 		g.state = stateWaiting
 	}
 	for _, other := range b.grants[r.key.Lock] {
-		if other.slot.Member == slot.Member && r.conflicts(other) {
+		if other.reservation.Member == reservation.Member && r.conflicts(other) {
 			a.previous = other
 		}
 	}
@@ -191,7 +196,7 @@ func (b *Backend) send(ctx context.Context, r *request, slot *pool.Slot, wait st
 
 func (a attempt) transmit(wait string, queued bool) *wire.Reply {
 	r := a.request
-	return a.slot.SendAcquire(wait, query.Attempt{Key: r.key, Mode: r.mode(), Queued: queued, Above: a.above})
+	return a.reservation.SendAcquire(wait, query.Attempt{Key: r.key, Mode: r.mode(), Queued: queued, Above: a.above})
 }
 
 // admit refuses an attempt that would harm the server or other locks. It requires b.mu.
@@ -236,14 +241,14 @@ func (b *Backend) receive(ctx context.Context, a attempt) error {
 		return a.request.held()
 	case denied: // the key was free, but the sequence was created, dropped, replaced or set back
 		b.end(a.grant, nil)
-		a.slot.RefreshTokens()
+		a.reservation.RefreshTokens()
 		return errTokenSource
-	case !goodToken && a.slot.Err() == nil: // it failed before it could take a session lock
+	case !goodToken && a.reservation.Err() == nil: // it failed before it could take a session lock
 		b.end(a.grant, nil)
 		return err
 	}
 	// The session has the key, or may have it.
-	err = cmp.Or(err, a.slot.Err(), ctx.Err())
+	err = cmp.Or(err, a.reservation.Err(), ctx.Err())
 	if err != nil {
 		b.free(a.grant)
 		return err
@@ -257,12 +262,12 @@ func (b *Backend) read(a attempt) (token int64, granted bool, start clock.Readin
 	ctx := b.gate.Context()
 	start = a.start
 	token, granted, err = scanAttempt(ctx, a.reply)
-	abortIfForeign(a.slot, err)
+	abortIfForeign(a.reservation, err)
 	if a.previous != nil {
 		// If that release failed, the session holds the key twice until it has been repeated.
 		select {
 		case <-a.previous.ended:
-		case <-a.slot.Done():
+		case <-a.reservation.Done():
 		case <-ctx.Done():
 		}
 	}
@@ -270,7 +275,7 @@ func (b *Backend) read(a attempt) (token int64, granted bool, start clock.Readin
 	waitedLong := a.waits && time.Since(start.Mono) > a.request.TTL/10
 	succeeded := err == nil && granted
 	if succeeded && waitedLong {
-		start, err = heartbeat(ctx, a.slot, time.Now())
+		start, err = heartbeat(ctx, a.reservation, time.Now())
 	}
 	return token, granted, start, err
 }
@@ -292,8 +297,8 @@ func scanAttempt(ctx context.Context, reply *wire.Reply) (token int64, granted b
 }
 
 // abortIfForeign gives up a session if a reply shows that the connection no longer leads to it.
-func abortIfForeign(slot *pool.Slot, err error) {
+func abortIfForeign(reservation *pool.Reservation, err error) {
 	if pgerr.Code(err) == wire.UnknownStatement || errors.Is(err, wire.ErrUnexpectedReply) {
-		slot.Abort(err)
+		reservation.Abort(err)
 	}
 }

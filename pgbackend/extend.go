@@ -35,14 +35,14 @@ func (b *Backend) Shard(lease locker.Lease) string {
 	if err != nil {
 		return ""
 	}
-	return strconv.FormatInt(int64(g.slot.SQL), 16)
+	return strconv.FormatInt(int64(g.reservation.SQL), 16)
 }
 
 // extend sends a heartbeat. That renews the lease if it is valid both before and afterwards.
 func (b *Backend) extend(ctx context.Context, g *grant) (locker.Lease, error) {
 	lease, valid := b.renew(g, clock.Reading{}) // a zero time only checks the lease
 	if valid {
-		sent, err := heartbeat(ctx, g.slot, lease.Start)
+		sent, err := heartbeat(ctx, g.reservation, lease.Start)
 		switch {
 		case err == nil:
 			lease, valid = b.renew(g, sent)
@@ -57,7 +57,7 @@ func (b *Backend) extend(ctx context.Context, g *grant) (locker.Lease, error) {
 	}
 	// The lease is over, but ErrLost also promises that the server has freed the key.
 	if err := await(ctx, g.ended); err != nil {
-		return locker.Lease{}, cmp.Or(g.slot.Err(), err)
+		return locker.Lease{}, cmp.Or(g.reservation.Err(), err)
 	}
 	return locker.Lease{}, locker.ErrLost
 }
@@ -77,9 +77,9 @@ func (b *Backend) renew(g *grant, sent clock.Reading) (_ locker.Lease, valid boo
 }
 
 // heartbeat restarts the session's idle timeout with a statement sent after the given time.
-func heartbeat(ctx context.Context, slot *pool.Slot, after time.Time) (sent clock.Reading, err error) {
-	reply, sent := slot.Heartbeat(after)
+func heartbeat(ctx context.Context, reservation *pool.Reservation, after time.Time) (sent clock.Reading, err error) {
+	reply, sent := reservation.Heartbeat(after)
 	err = reply.Scan(ctx, new(bool))
-	abortIfForeign(slot, err)
+	abortIfForeign(reservation, err)
 	return sent, err
 }

@@ -59,11 +59,11 @@ func (s state) releaseInFlight() bool {
 
 // grant tracks a key on one session, from the attempt to take it until it is certainly free.
 type grant struct {
-	backend *Backend
-	request *request
-	slot    *pool.Slot
-	joined  bool          // it is a reader, and the key had another grant
-	ended   chan struct{} // closed in stateEnded
+	backend     *Backend
+	request     *request
+	reservation *pool.Reservation
+	joined      bool          // it is a reader, and the key had another grant
+	ended       chan struct{} // closed in stateEnded
 
 	// Backend.mu guards the rest.
 	state   state
@@ -85,7 +85,7 @@ func (b *Backend) grantOf(lease locker.Lease) (*grant, error) {
 
 // sessionEnded revokes the leases of a session whose connection has ended.
 func (b *Backend) sessionEnded(s *pool.Member) {
-	b.revoke(locker.ReasonDisconnected, func(g *grant) bool { return g.slot.Member == s })
+	b.revoke(locker.ReasonDisconnected, func(g *grant) bool { return g.reservation.Member == s })
 }
 
 // revoke ends the matching leases. It tells their holders before it frees the keys.
@@ -153,8 +153,8 @@ func (g *grant) changes() <-chan struct{} {
 // hold starts a lease. Other locks may keep the session alive, so a timer enforces its own TTL.
 func (b *Backend) hold(g *grant) {
 	g.setState(stateHeld)
-	g.slot.Pin()
-	if g.slot.Sequence != 0 {
+	g.reservation.Pin()
+	if g.reservation.Sequence != 0 {
 		b.tokens.Record(g.token)
 	}
 	g.expiry = time.AfterFunc(g.remaining(), func() {
@@ -182,7 +182,7 @@ func (b *Backend) end(g *grant, result error) {
 		g.result = locker.ErrLost
 	}
 	g.setState(stateEnded)
-	g.slot.Free()
+	g.reservation.Free()
 	close(g.ended)
 	if g.joined {
 		b.joined--

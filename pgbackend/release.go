@@ -37,7 +37,7 @@ func (b *Backend) release(ctx context.Context, g *grant) error {
 	}
 	b.mu.Unlock()
 	if err := g.request.awaitEnd(ctx); err != nil {
-		return cmp.Or(g.slot.Err(), err)
+		return cmp.Or(g.reservation.Err(), err)
 	}
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -70,7 +70,7 @@ func (b *Backend) free(g *grant) {
 	wasHeld := g.state.hasKey()
 	if wasHeld {
 		g.expiry.Stop()
-		g.slot.Unpin()
+		g.reservation.Unpin()
 	}
 	switch g.state {
 	case stateHeld:
@@ -80,8 +80,8 @@ func (b *Backend) free(g *grant) {
 	default:
 		g.setState(stateUndoing)
 	}
-	sql := g.slot.SQL.Release(g.request.key, g.request.mode(), g.token)
-	reply := g.slot.Send(sql)
+	sql := g.reservation.SQL.Release(g.request.key, g.request.mode(), g.token)
+	reply := g.reservation.Send(sql)
 	b.gate.Go(func(ctx context.Context) {
 		result := b.confirmRelease(ctx, g, wasHeld, sql, reply)
 		b.mu.Lock()
@@ -103,37 +103,37 @@ func (b *Backend) confirmRelease(ctx context.Context, g *grant, wasHeld bool, sq
 	for {
 		var freed bool
 		err := reply.Scan(ctx, &freed)
-		abortIfForeign(g.slot, err)
+		abortIfForeign(g.reservation, err)
 		switch {
 		case freed:
 			return nil
 		case err == nil && !mustFindLock:
 			return nil
 		case err == nil:
-			g.slot.Abort(errors.New("the session's locks were released by someone else"))
+			g.reservation.Abort(errors.New("the session's locks were released by someone else"))
 			return locker.ErrLost
-		case g.slot.Err() != nil, time.Since(began) > g.request.TTL:
-			g.slot.Abort(err)
+		case g.reservation.Err() != nil, time.Since(began) > g.request.TTL:
+			g.reservation.Abort(err)
 			return b.awaitOrphan(ctx, g, original.Sent())
 		}
 		if !pace.Sleep(ctx, releaseRetry) {
 			return ctx.Err()
 		}
 		mustFindLock = false // the statement that failed may have freed it
-		reply = g.slot.Send(sql)
+		reply = g.reservation.Send(sql)
 	}
 }
 
 // awaitOrphan waits until the server has ended the grant's session, and infers whether the lock
 // lasted until its release.
 func (b *Backend) awaitOrphan(ctx context.Context, g *grant, releaseSent bool) error {
-	if err := await(ctx, g.slot.Gone()); err != nil {
+	if err := await(ctx, g.reservation.Gone()); err != nil {
 		return err
 	}
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	switch {
-	case !releaseSent, g.slot.Exited(): // the session ended before it ran the release
+	case !releaseSent, g.reservation.Exited(): // the session ended before it ran the release
 		return locker.ErrLost
 	case g.remaining() <= 0:
 		return errUnconfirmed

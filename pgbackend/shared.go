@@ -81,11 +81,11 @@ func (b *Backend) tryAfterRound(ctx context.Context, r *request, result roundRes
 //
 // Such a writer keeps its session even if other requests need one, as long as one is left for them.
 func (b *Backend) awaitRounds(
-	ctx context.Context, r *request, slot *pool.Slot, reply *wire.Reply, again func(wait string) *wire.Reply,
+	ctx context.Context, r *request, reservation *pool.Reservation, reply *wire.Reply, again func(wait string) *wire.Reply,
 ) *wire.Reply {
 	keepsSession := false
 	for {
-		b.awaitRound(ctx, slot, reply)
+		b.awaitRound(ctx, reservation, reply)
 		rows, err := reply.Rows(b.gate.Context())
 		stayed, known := flag(rows, query.RowStayed)
 		mayHoldQueue := stayed || !known
@@ -102,12 +102,12 @@ func (b *Backend) awaitRounds(
 		}
 		mustMakeRoom := !over && !keepsSession && b.othersQueued(r)
 		if over || mustMakeRoom {
-			if err := slot.Send(slot.SQL.LeaveQueue(r.key, query.Exclusive)).Wait(b.gate.Context()); err != nil {
-				slot.Abort(err)
+			if err := reservation.Send(reservation.SQL.LeaveQueue(r.key, query.Exclusive)).Wait(b.gate.Context()); err != nil {
+				reservation.Abort(err)
 			}
 			return reply
 		}
-		reply = again(slot.SQL.Resume(r.key) + slot.WaitPrefix(r.key, query.Exclusive, maxWait))
+		reply = again(reservation.SQL.Resume(r.key) + reservation.WaitPrefix(r.key, query.Exclusive, maxWait))
 	}
 }
 

@@ -34,7 +34,7 @@ func (b *Backend) wait(ctx context.Context, r *request) error {
 	}
 	untilLastLook, cancel := beforeLastLook(ctx)
 	defer cancel()
-	slot, queued, err := b.pool.ReserveWaiter(untilLastLook, r.need())
+	reservation, queued, err := b.pool.ReserveWaiter(untilLastLook, r.need())
 	serverFull := pgerr.Code(err) == wire.TooManyConnections
 	if serverFull {
 		pace.Sleep(untilLastLook, maxWait)
@@ -49,18 +49,18 @@ func (b *Backend) wait(ctx context.Context, r *request) error {
 	if err != nil {
 		return err
 	}
-	wait := slot.WaitPrefix(r.key, r.mode(), waitLimit(queued))
-	if !slot.Promotable || r.Shared {
-		return b.waitThenTry(ctx, r, slot, wait)
+	wait := reservation.WaitPrefix(r.key, r.mode(), waitLimit(queued))
+	if !reservation.Promotable || r.Shared {
+		return b.waitThenTry(ctx, r, reservation, wait)
 	}
 	b.mu.Lock()
-	a, err := b.send(ctx, r, slot, wait, true)
+	a, err := b.send(ctx, r, reservation, wait, true)
 	b.mu.Unlock()
 	if err != nil {
 		return err
 	}
 	again := func(wait string) *wire.Reply { return a.transmit(wait, true) }
-	a.reply = b.awaitRounds(ctx, r, slot, a.reply, again)
+	a.reply = b.awaitRounds(ctx, r, reservation, a.reply, again)
 	return b.receive(ctx, a)
 }
 
@@ -85,7 +85,7 @@ func beforeLastLook(ctx context.Context) (context.Context, context.CancelFunc) {
 
 // waitThenTry is a round for readers, or for a pool that cannot spare another holder. The waiter's
 // session keeps its place, which holds others off while a shared session takes the key.
-func (b *Backend) waitThenTry(ctx context.Context, r *request, slot *pool.Slot, wait string) error {
+func (b *Backend) waitThenTry(ctx context.Context, r *request, reservation *pool.Reservation, wait string) error {
 	left := make(chan struct{})
 	b.mu.Lock()
 	err := ctx.Err() // checked under b.mu, so that a call that has returned sends nothing more
@@ -94,20 +94,22 @@ func (b *Backend) waitThenTry(ctx context.Context, r *request, slot *pool.Slot, 
 	}
 	b.mu.Unlock()
 	if err != nil {
-		slot.Free()
+		reservation.Free()
 		return err
 	}
-	send := func(wait string) *wire.Reply { return slot.Send(wait + slot.SQL.KeepQueue(r.key, r.mode())) }
-	reply := b.awaitRounds(ctx, r, slot, send(wait), send)
+	send := func(wait string) *wire.Reply {
+		return reservation.Send(wait + reservation.SQL.KeepQueue(r.key, r.mode()))
+	}
+	reply := b.awaitRounds(ctx, r, reservation, send(wait), send)
 	rows, err := reply.Rows(b.gate.Context())
 	first, known := flag(rows, query.RowGranted)
 	if err == nil && !known {
 		err = wire.ErrUnexpectedReply
 	}
-	abortIfForeign(slot, err)
+	abortIfForeign(reservation, err)
 	mayHold := first || err != nil
 	// The session leaves the queue only after tryAfterRound, so that nobody can get in between.
-	defer b.gate.Go(func(ctx context.Context) { b.leaveQueue(ctx, r, slot, mayHold, left) })
+	defer b.gate.Go(func(ctx context.Context) { b.leaveQueue(ctx, r, reservation, mayHold, left) })
 	if err != nil {
 		return err
 	}
@@ -123,15 +125,17 @@ func (b *Backend) waitThenTry(ctx context.Context, r *request, slot *pool.Slot, 
 	return b.tryAfterRound(ctx, r, result)
 }
 
-// leaveQueue frees the locks that the session may have kept, and then the waiter's slot.
-func (b *Backend) leaveQueue(ctx context.Context, r *request, slot *pool.Slot, mayHold bool, left chan struct{}) {
+// leaveQueue frees the locks that the session may have kept, and then the waiter's reservation.
+func (b *Backend) leaveQueue(
+	ctx context.Context, r *request, reservation *pool.Reservation, mayHold bool, left chan struct{},
+) {
 	if mayHold {
-		if err := slot.Send(slot.SQL.LeaveQueue(r.key, r.mode())).Wait(ctx); err != nil {
-			slot.Abort(err)
-			_ = awaitFor(ctx, slot.Gone(), roundTimeout) // by then its idle timeout has ended it
+		if err := reservation.Send(reservation.SQL.LeaveQueue(r.key, r.mode())).Wait(ctx); err != nil {
+			reservation.Abort(err)
+			_ = awaitFor(ctx, reservation.Gone(), roundTimeout) // by then its idle timeout has ended it
 		}
 	}
-	slot.Free()
+	reservation.Free()
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	close(left)
@@ -139,10 +143,10 @@ func (b *Backend) leaveQueue(ctx context.Context, r *request, slot *pool.Slot, m
 }
 
 // awaitRound waits for the reply to a waiting statement, and cancels the statement if ctx ends.
-func (b *Backend) awaitRound(ctx context.Context, slot *pool.Slot, reply *wire.Reply) {
+func (b *Backend) awaitRound(ctx context.Context, reservation *pool.Reservation, reply *wire.Reply) {
 	overdue := time.AfterFunc(roundTimeout, func() {
 		if !reply.Complete() {
-			slot.Abort(session.ErrNoReply)
+			reservation.Abort(session.ErrNoReply)
 		}
 	})
 	defer overdue.Stop()
@@ -156,7 +160,7 @@ func (b *Backend) awaitRound(ctx context.Context, slot *pool.Slot, reply *wire.R
 	defer cancel()
 	for !reply.Complete() && ctx.Err() == nil {
 		pause := cancelInterval
-		if _, err := b.pool.Query(ctx, query.CancelWait(slot.ServerPID)); err != nil {
+		if _, err := b.pool.Query(ctx, query.CancelWait(reservation.ServerPID)); err != nil {
 			pause = roundTimeout // let the round run out
 		}
 		_ = awaitFor(ctx, reply.Done(), pause) // the loop checks both

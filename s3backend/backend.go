@@ -19,7 +19,7 @@ import (
 
 const (
 	scheme = "s3"
-	// gracePeriod is short, because HTTP/1 has no ping: only a cancellation frees the slot of a
+	// gracePeriod is short, because HTTP/1 has no ping: only a cancellation frees the place of a
 	// request on a dead connection.
 	gracePeriod = 2 * time.Second
 )

@@ -13,7 +13,7 @@ import (
 	"github.com/locker/locker/casbackend"
 )
 
-// send calls request once, in a slot of the limiter, and classifies its error.
+// send calls request once, with a place in the limiter, and classifies its error.
 func send[T any](ctx context.Context, s *store, update bool, request func(context.Context) (T, error)) (T, error) {
 	return casbackend.Send(ctx, s.limiter, update, func(ctx context.Context) (T, error) {
 		result, err := request(ctx)

@@ -22,7 +22,7 @@ import (
 
 func init() { locker.Register(scheme, open) }
 
-const maxConns = 25 // one for each slot of a casbackend.Limiter, and one for its probe
+const maxConns = 25 // one for each place of a casbackend.Limiter, and one for its probe
 
 // settings is a parsed URL.
 type settings struct {

@@ -17,22 +17,22 @@ import (
 
 // pool runs statements on a *sql.DB, and limits how many of them the server has at once.
 //
-//	waiting ──slot──► connecting ──► sent ──reply──► done: the slot is free
+//	waiting ──place─► connecting ──► sent ──reply──► done: the place is free
 //	                                   │               ▲
 //	                                   ▼               │ a reply, or the server does not have it
 //	                                overdue ───────────┘
 //
 // A caller may leave at any time, but that interrupts nothing. Drivers interrupt a statement by
 // closing its connection, which the server may not notice while the statement waits. So a statement
-// keeps its slot until the reply arrives, or until the watchdog finds its connection dead.
+// keeps its place until the reply arrives, or until the watchdog finds its connection dead.
 type pool struct {
 	db        *sql.DB
 	owned     bool // db has no other user
-	slots     *slots
+	places    *places
 	idleLimit int // of an owned db
-	// recordSlots lets writes of records fill only half of the slots.
-	recordSlots *slots
-	gate        *backend.Gate
+	// recordPlaces lets writes of records fill only half of the places.
+	recordPlaces *places
+	gate         *backend.Gate
 
 	tag      string // starts every statement, so that it can be found among the server's
 	activity string // the statement that lists those
@@ -54,15 +54,15 @@ type flight struct {
 	abort context.CancelCauseFunc
 }
 
-// defaultSlots is the number of slots if the *sql.DB has no limit.
-const defaultSlots = 16
+// defaultPlaces is the number of places if the *sql.DB has no limit.
+const defaultPlaces = 16
 
-// slotCount returns how many statements may be in flight at once.
-func slotCount(db *sql.DB, owned bool) int {
+// placeCount returns how many statements may be in flight at once.
+func placeCount(db *sql.DB, owned bool) int {
 	limit := db.Stats().MaxOpenConnections
 	switch {
 	case limit <= 0:
-		return defaultSlots
+		return defaultPlaces
 	case owned:
 		return max(1, limit-1) // the watchdog needs one connection
 	}
@@ -70,18 +70,18 @@ func slotCount(db *sql.DB, owned bool) int {
 }
 
 func newPool(db *sql.DB, owned bool, activity string) *pool {
-	size := slotCount(db, owned)
+	size := placeCount(db, owned)
 	p := &pool{
-		db:          db,
-		owned:       owned,
-		slots:       newSlots(size),
-		idleLimit:   size + 1,
-		recordSlots: newSlots(max(1, size/2)),
-		gate:        backend.NewGate(),
-		tag:         "/* locker " + rand.Text()[:10] + " ",
-		activity:    activity,
-		sent:        map[*flight]time.Time{},
-		suspect:     make(chan struct{}, 1),
+		db:           db,
+		owned:        owned,
+		places:       newPlaces(size),
+		idleLimit:    size + 1,
+		recordPlaces: newPlaces(max(1, size/2)),
+		gate:         backend.NewGate(),
+		tag:          "/* locker " + rand.Text()[:10] + " ",
+		activity:     activity,
+		sent:         map[*flight]time.Time{},
+		suspect:      make(chan struct{}, 1),
 	}
 	p.gate.Go(p.watch)
 	return p
@@ -227,12 +227,12 @@ func run[T any](ctx context.Context, p *pool, priority priority, send func(sessi
 	}
 }
 
-// try calls send in a slot. It reports whether send was called.
+// try calls send once it has a place. It reports whether send was called.
 func try[T any](ctx context.Context, p *pool, priority priority, send func(session) (T, error)) (zero T, sent bool, err error) {
 	if err := ctx.Err(); err != nil {
 		return zero, false, err
 	}
-	slot, free, err := p.take(ctx, priority)
+	place, free, err := p.take(ctx, priority)
 	if err != nil {
 		return zero, false, err
 	}
@@ -251,7 +251,7 @@ func try[T any](ctx context.Context, p *pool, priority priority, send func(sessi
 		}
 		callerWaits := decided.CompareAndSwap(false, true)
 		if callerWaits {
-			f := &flight{tag: p.tagFor(conn, slot), sent: time.Now(), abort: abort}
+			f := &flight{tag: p.tagFor(conn, place), sent: time.Now(), abort: abort}
 			untrack := p.track(f)
 			result, err = send(session{ctx: detached, conn: conn, tag: f.tag})
 			untrack()
@@ -277,8 +277,8 @@ func try[T any](ctx context.Context, p *pool, priority priority, send func(sessi
 
 // tagFor returns a tag that no other statement in flight has. If possible it belongs to the connection,
 // so that a statement that is prepared there keeps its text.
-func (p *pool) tagFor(conn *sql.Conn, slot int) string {
-	id := strconv.Itoa(slot)
+func (p *pool) tagFor(conn *sql.Conn, place int) string {
+	id := strconv.Itoa(place)
 	withDriverConn(conn, func(c interface{ Number() int64 }) { id = "c" + strconv.FormatInt(c.Number(), 10) })
 	return p.tag + id + " */ "
 }
@@ -298,26 +298,26 @@ func withDriverConn[T any](conn *sql.Conn, f func(T)) (found bool) {
 	return found
 }
 
-// take waits for a slot. A write of a record first waits for one of recordSlots.
-func (p *pool) take(ctx context.Context, priority priority) (slot int, free func(), err error) {
+// take waits for a place. A write of a record first waits for one of recordPlaces.
+func (p *pool) take(ctx context.Context, priority priority) (place int, free func(), err error) {
 	leave := func() {}
 	if priority == recording {
-		place, err := p.recordSlots.take(ctx, priority)
+		recordPlace, err := p.recordPlaces.take(ctx, priority)
 		if err != nil {
 			return 0, nil, err
 		}
-		leave = func() { p.recordSlots.put(place) }
+		leave = func() { p.recordPlaces.put(recordPlace) }
 	}
-	slot, err = p.slots.take(ctx, priority)
+	place, err = p.places.take(ctx, priority)
 	if err != nil {
 		leave()
 		return 0, nil, err
 	}
 	free = func() {
-		p.slots.put(slot)
+		p.places.put(place)
 		leave()
 	}
-	return slot, free, nil
+	return place, free, nil
 }
 
 // release returns a connection to the pool, or closes it if err casts doubt on it. Whatever broke or

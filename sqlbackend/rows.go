@@ -7,7 +7,7 @@ import (
 )
 
 // Writes skip a row that another transaction has locked, and report it as unchanged. A statement that
-// waited for it would keep a slot and, in a batch, the rows of other locks. casbackend tries again
+// waited for it would keep a place and, in a batch, the rows of other locks. casbackend tries again
 // after a pause.
 
 // rowAccess says how a statement reaches the rows that it writes.

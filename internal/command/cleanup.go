@@ -90,14 +90,14 @@ func (u *usedKeys) remove(ctx context.Context, admin locker.Locker, prefix strin
 	var first error
 	var failed sync.Once
 	var removals sync.WaitGroup
-	slots := make(chan struct{}, parallelRemovals)
+	places := make(chan struct{}, parallelRemovals)
 	for key := range u.set.Range {
 		if !strings.HasPrefix(key.(string), prefix) {
 			continue
 		}
-		slots <- struct{}{}
+		places <- struct{}{}
 		removals.Go(func() {
-			defer func() { <-slots }()
+			defer func() { <-places }()
 			err := removeKey(ctx, admin, breaker, key.(string))
 			if err == nil {
 				u.set.Delete(key)

@@ -14,7 +14,7 @@ import (
 	"time"
 )
 
-// RedisCluster is a Redis Cluster: three primaries, each with a third of the slots and a replica.
+// RedisCluster is a Redis Cluster: three primaries, each with a third of the hash slots and a replica.
 type RedisCluster struct {
 	Members []*Server
 	URL     string // for locker.Open
@@ -34,7 +34,7 @@ const (
 	// clusterNodeTimeout is how long a member may be silent, in milliseconds. It allows for a busy
 	// machine.
 	clusterNodeTimeout = 2000
-	slotsOfCluster     = 16384
+	hashSlotsOfCluster = 16384
 )
 
 // ClusterOptions configures a Redis Cluster.
@@ -132,7 +132,7 @@ func clusterConfig(password string, port, member, proxyPort int) func(folder str
 
 // join forms a cluster from the members.
 func (c *RedisCluster) join(ctx context.Context) error {
-	share := slotsOfCluster / clusterPrimaries
+	share := hashSlotsOfCluster / clusterPrimaries
 	for i, m := range c.Members {
 		id, err := m.ask(ctx, "CLUSTER", "MYID")
 		if err != nil {
@@ -143,7 +143,7 @@ func (c *RedisCluster) join(ctx context.Context) error {
 		if i < clusterPrimaries {
 			last := (i+1)*share - 1
 			if i == clusterPrimaries-1 {
-				last = slotsOfCluster - 1
+				last = hashSlotsOfCluster - 1
 			}
 			commands = append(commands, []string{"CLUSTER", "ADDSLOTSRANGE", strconv.Itoa(i * share), strconv.Itoa(last)})
 		}
@@ -178,7 +178,7 @@ func (c *RedisCluster) join(ctx context.Context) error {
 }
 
 // Complete waits until every running member reports a healthy cluster, and is either a primary with
-// slots or an up-to-date replica.
+// hash slots or an up-to-date replica.
 func (c *RedisCluster) Complete(ctx context.Context) error {
 	return eventually(ctx, "the cluster is complete", func(ctx context.Context) error {
 		for i, m := range c.Members {
@@ -205,8 +205,8 @@ func (c *RedisCluster) Complete(ctx context.Context) error {
 				return err
 			}
 		}
-		for slot := range clusterPrimaries { // all members agree on the primaries
-			if _, err := c.owner(ctx, slot*slotsOfCluster/clusterPrimaries); err != nil {
+		for hashSlot := range clusterPrimaries { // all members agree on the primaries
+			if _, err := c.owner(ctx, hashSlot*hashSlotsOfCluster/clusterPrimaries); err != nil {
 				return err
 			}
 		}
@@ -214,16 +214,16 @@ func (c *RedisCluster) Complete(ctx context.Context) error {
 	})
 }
 
-// Owner waits until all running members agree on a slot's primary, and returns its index.
-func (c *RedisCluster) Owner(ctx context.Context, slot int) (owner int, err error) {
-	err = eventually(ctx, "all members agree who has a slot", func(ctx context.Context) (err error) {
-		owner, err = c.owner(ctx, slot)
+// Owner waits until all running members agree on a hash slot's primary, and returns its index.
+func (c *RedisCluster) Owner(ctx context.Context, hashSlot int) (owner int, err error) {
+	err = eventually(ctx, "all members agree who has a hash slot", func(ctx context.Context) (err error) {
+		owner, err = c.owner(ctx, hashSlot)
 		return err
 	})
 	return owner, err
 }
 
-func (c *RedisCluster) owner(ctx context.Context, slot int) (int, error) {
+func (c *RedisCluster) owner(ctx context.Context, hashSlot int) (int, error) {
 	owner := -1
 	for i, m := range c.Members {
 		if c.part.gone(i, m) {
@@ -236,15 +236,15 @@ func (c *RedisCluster) owner(ctx context.Context, slot int) (int, error) {
 		one := -1
 		for _, part := range reply.([]any) {
 			p := part.([]any)
-			if first, last := p[0].(int64), p[1].(int64); int64(slot) >= first && int64(slot) <= last {
+			if first, last := p[0].(int64), p[1].(int64); int64(hashSlot) >= first && int64(hashSlot) <= last {
 				one = slices.Index(c.ids, p[2].([]any)[2].(string))
 			}
 		}
 		switch {
 		case one < 0 || c.part.gone(one, c.Members[one]):
-			return 0, fmt.Errorf("member %d knows no member that is up and has slot %d", i, slot)
+			return 0, fmt.Errorf("member %d knows no member that is up and has hash slot %d", i, hashSlot)
 		case owner >= 0 && owner != one:
-			return 0, fmt.Errorf("slot %d is said to be that of member %d, and of member %d", slot, owner, one)
+			return 0, fmt.Errorf("hash slot %d is said to be that of member %d, and of member %d", hashSlot, owner, one)
 		}
 		owner = one
 	}
@@ -327,43 +327,43 @@ func (c *RedisCluster) rested(ctx context.Context, member int) error {
 	return nil
 }
 
-// SlotOf returns a key's slot.
+// SlotOf returns a key's hash slot.
 func (c *RedisCluster) SlotOf(ctx context.Context, key string) (int, error) {
-	slot, err := c.Members[0].ask(ctx, "CLUSTER", "KEYSLOT", key)
+	hashSlot, err := c.Members[0].ask(ctx, "CLUSTER", "KEYSLOT", key)
 	if err != nil {
 		return 0, err
 	}
-	return int(slot.(int64)), nil
+	return int(hashSlot.(int64)), nil
 }
 
-// Resharding is a slot migration in progress.
+// Resharding is a hash slot migration in progress.
 type Resharding struct {
 	cluster  *RedisCluster
-	slot     string
+	hashSlot string
 	from, to int
 }
 
-// Reshard starts to migrate a slot. Its primary then replies ASK for keys that it does not have.
-func (c *RedisCluster) Reshard(ctx context.Context, slot, to int) (*Resharding, error) {
-	from, err := c.Owner(ctx, slot)
+// Reshard starts to migrate a hash slot. Its primary then replies ASK for keys that it does not have.
+func (c *RedisCluster) Reshard(ctx context.Context, hashSlot, to int) (*Resharding, error) {
+	from, err := c.Owner(ctx, hashSlot)
 	if err != nil {
 		return nil, err
 	}
-	r := &Resharding{cluster: c, slot: strconv.Itoa(slot), from: from, to: to}
-	if _, err := c.Members[to].ask(ctx, "CLUSTER", "SETSLOT", r.slot, "IMPORTING", c.ids[from]); err != nil {
+	r := &Resharding{cluster: c, hashSlot: strconv.Itoa(hashSlot), from: from, to: to}
+	if _, err := c.Members[to].ask(ctx, "CLUSTER", "SETSLOT", r.hashSlot, "IMPORTING", c.ids[from]); err != nil {
 		return nil, c.Members[to].fail("reshard to", err)
 	}
-	if _, err := c.Members[from].ask(ctx, "CLUSTER", "SETSLOT", r.slot, "MIGRATING", c.ids[to]); err != nil {
+	if _, err := c.Members[from].ask(ctx, "CLUSTER", "SETSLOT", r.hashSlot, "MIGRATING", c.ids[to]); err != nil {
 		return nil, c.Members[from].fail("reshard from", err)
 	}
 	return r, nil
 }
 
-// Move migrates the given keys, or all keys of the slot if none is given.
+// Move migrates the given keys, or all keys of the hash slot if none is given.
 func (r *Resharding) Move(ctx context.Context, keys ...string) error {
 	from, to := r.cluster.Members[r.from], r.cluster.Members[r.to]
 	if len(keys) == 0 {
-		found, err := from.ask(ctx, "CLUSTER", "GETKEYSINSLOT", r.slot, "1000")
+		found, err := from.ask(ctx, "CLUSTER", "GETKEYSINSLOT", r.hashSlot, "1000")
 		if err != nil {
 			return from.fail("reshard from", err)
 		}
@@ -386,14 +386,14 @@ func (r *Resharding) Move(ctx context.Context, keys ...string) error {
 	return nil
 }
 
-// Finish migrates the remaining keys and assigns the slot to its new primary. The old one then
+// Finish migrates the remaining keys and assigns the hash slot to its new primary. The old one then
 // replies MOVED.
 func (r *Resharding) Finish(ctx context.Context) error {
 	for {
 		if err := r.Move(ctx); err != nil {
 			return err
 		}
-		left, err := r.cluster.Members[r.from].ask(ctx, "CLUSTER", "COUNTKEYSINSLOT", r.slot)
+		left, err := r.cluster.Members[r.from].ask(ctx, "CLUSTER", "COUNTKEYSINSLOT", r.hashSlot)
 		if err != nil {
 			return r.cluster.Members[r.from].fail("reshard from", err)
 		}
@@ -402,7 +402,7 @@ func (r *Resharding) Finish(ctx context.Context) error {
 		}
 	}
 	for _, i := range []int{r.to, r.from} {
-		if _, err := r.cluster.Members[i].ask(ctx, "CLUSTER", "SETSLOT", r.slot, "NODE", r.cluster.ids[r.to]); err != nil {
+		if _, err := r.cluster.Members[i].ask(ctx, "CLUSTER", "SETSLOT", r.hashSlot, "NODE", r.cluster.ids[r.to]); err != nil {
 			return r.cluster.Members[i].fail("reshard", err)
 		}
 	}

@@ -32,7 +32,7 @@ type check struct {
 	soaks    bool   // runs for Harness.Soak, which extends its watchdog
 	advisory advice // if set, only a safety violation fails it, unless the harness is strict
 
-	background bool            // mostly idle: takes no slot, and runs alongside the concurrent checks
+	background bool            // mostly idle: takes no place, and runs alongside the concurrent checks
 	othersDone <-chan struct{} // set for a background check; closed when those have finished
 }
 
@@ -149,13 +149,13 @@ func work(checks []check, limit int, run func(check)) {
 // together runs up to limit checks at a time, the long ones first, and returns when all are done.
 func together(checks []check, limit int, run func(check)) {
 	var wg sync.WaitGroup
-	slots := make(chan struct{}, limit)
+	places := make(chan struct{}, limit)
 	for _, long := range []bool{true, false} {
 		for _, r := range checks {
 			if r.long == long {
-				slots <- struct{}{}
+				places <- struct{}{}
 				wg.Go(func() {
-					defer func() { <-slots }()
+					defer func() { <-places }()
 					run(r)
 				})
 			}

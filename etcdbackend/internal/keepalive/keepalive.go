@@ -86,7 +86,7 @@ func NewSender(lifetime context.Context, client pb.LeaseClient, conn *rpc.Conn) 
 }
 
 // ObserveTerm closes all streams if the term shows that there was an election. A follower that has
-// forwarded a keepalive to a silent leader would otherwise wait 7 s for it, and keep its slot.
+// forwarded a keepalive to a silent leader would otherwise wait 7 s for it, and keep its place.
 func (s *Sender) ObserveTerm(term uint64) {
 	s.mu.Lock()
 	defer s.mu.Unlock()

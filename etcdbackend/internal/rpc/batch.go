@@ -12,7 +12,7 @@ import (
 )
 
 // Batcher merges concurrent, independent operations into requests. A batch collects operations for
-// the Window, and then for as long as it waits for a slot.
+// the Window, and then for as long as it waits for a place.
 type Batcher[In, Out any] struct {
 	Lane   *Lane
 	Size   int           // the most operations in one request
@@ -33,7 +33,7 @@ type batch[In, Out any] struct {
 	// Guarded by Batcher.mu.
 	parts  []*part[In, Out] // those whose callers are still waiting
 	size   int
-	sealed bool // it has a slot, and counts as sent
+	sealed bool // it has a place, and counts as sent
 }
 
 // accepts reports whether n more operations may join a batch of at most limit. The caller holds

@@ -22,7 +22,7 @@ const (
 	// hedgeBudget limits the extra copies that a lane sends between two prompt replies. Prompt
 	// replies continue while one member is frozen, but not while the cluster is stalled or busy.
 	hedgeBudget = 16
-	// coolDown is how long a request keeps its slot after a transient error. It bounds the rate of
+	// coolDown is how long a request keeps its place after a transient error. It bounds the rate of
 	// requests to a server that fails them at once.
 	coolDown = 100 * time.Millisecond
 )
@@ -30,19 +30,19 @@ const (
 // Lane bounds the requests of one kind that are in flight. Others wait in order of arrival.
 type Lane struct {
 	conn   *Conn
-	slots  chan struct{} // one element per request in flight
+	places chan struct{} // one element per request in flight
 	hedges chan struct{} // one element per extra copy since the last prompt reply
 }
 
 func (c *Conn) newLane(width int) *Lane {
-	return &Lane{conn: c, slots: make(chan struct{}, width), hedges: make(chan struct{}, hedgeBudget)}
+	return &Lane{conn: c, places: make(chan struct{}, width), hedges: make(chan struct{}, hedgeBudget)}
 }
 
 // Drain waits until no request is in flight or ctx ends. The lane admits no more requests.
 func (l *Lane) Drain(ctx context.Context) {
-	for range cap(l.slots) {
+	for range cap(l.places) {
 		select {
-		case l.slots <- struct{}{}:
+		case l.places <- struct{}{}:
 		case <-ctx.Done():
 			return
 		}
@@ -61,16 +61,16 @@ type Result[T any] struct {
 	Copies int
 }
 
-// Send waits for a slot in the lane and sends a request. If there are several endpoints, it sends
+// Send waits for a place in the lane and sends a request. If there are several endpoints, it sends
 // extra copies while no member replies, because gRPC keeps using a frozen member.
 //
 // Send returns when ctx ends, but does not cancel the request. The server would still work on it,
-// so it keeps its slot until it is answered or [Timeout] has passed.
+// so it keeps its place until it is answered or [Timeout] has passed.
 func Send[T any](ctx context.Context, l *Lane, attempt Attempt[T]) Result[T] {
 	return send(ctx, l, func() Attempt[T] { return attempt })
 }
 
-// send is Send for a request that is prepared only once it has a slot.
+// send is Send for a request that is prepared only once it has a place.
 func send[T any](ctx context.Context, l *Lane, prepare func() Attempt[T]) Result[T] {
 	start := time.Now()
 	f := l.admit(ctx)
@@ -125,7 +125,7 @@ func send[T any](ctx context.Context, l *Lane, prepare func() Attempt[T]) Result
 	}
 }
 
-// flight is a request that has a slot.
+// flight is a request that has a place.
 type flight struct {
 	lane       *Lane
 	ctx        context.Context
@@ -135,28 +135,28 @@ type flight struct {
 	responding atomic.Bool
 }
 
-// admit waits for a slot and a connection. It returns nil if ctx ends first.
+// admit waits for a place and a connection. It returns nil if ctx ends first.
 func (l *Lane) admit(ctx context.Context) *flight {
 	select {
-	case l.slots <- struct{}{}:
+	case l.places <- struct{}{}:
 	case <-ctx.Done():
 		return nil
 	}
 	c := l.conn
 	if !c.awaitConnection(ctx) {
-		<-l.slots
+		<-l.places
 		return nil
 	}
 	detached, leave, err := c.gate.Enter(context.WithoutCancel(ctx))
 	if err != nil {
-		<-l.slots
+		<-l.places
 		return nil
 	}
 	f := &flight{lane: l}
 	f.ctx, f.cancel = context.WithTimeout(detached, Timeout)
 	f.finish = func() {
 		f.cancel()
-		<-l.slots
+		<-l.places
 		leave()
 	}
 	f.users.Store(1)
@@ -168,7 +168,7 @@ func (f *flight) worthHedge() bool {
 	return !f.responding.Load() && len(f.lane.conn.client.Endpoints()) > 1
 }
 
-// release ends one user's part in the flight. The last one frees the slot.
+// release ends one user's part in the flight. The last one frees the place.
 func (f *flight) release() {
 	users := f.users.Add(-1)
 	if users == 0 {

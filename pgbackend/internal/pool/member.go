@@ -47,20 +47,20 @@ type Member struct {
 	gone     chan struct{} // see Gone
 	attempts chan struct{} // a semaphore of size maxAttempts
 
-	prepared  *task         // nil if the token source must be prepared (again)
-	sequence  int64         // the result of prepared
-	needs     map[Need]int  // the number of slots with each Need
-	slots     int           // their total
-	held      int           // the number of slots with a valid lease
-	waiter    *Slot         // the slot that has the session to itself
-	removed   bool          // from pool.members, so it gets no more slots
-	retired   bool          // it was removed only for being idle
-	listening bool          // for break requests
-	heldSince time.Time     // when held last rose from 0
-	lastUsed  time.Time     // when it last became idle
-	shortest  time.Duration // a lower bound on the server's idle timeout
-	ping      *wire.Reply   // the latest heartbeat
-	pingSent  clock.Reading // just before that was sent
+	prepared     *task         // nil if the token source must be prepared (again)
+	sequence     int64         // the result of prepared
+	needs        map[Need]int  // the number of reservations with each Need
+	reservations int           // their total
+	held         int           // the number of reservations with a valid lease
+	waiter       *Reservation  // the reservation that has the session to itself
+	removed      bool          // from pool.members, so it gets no more reservations
+	retired      bool          // it was removed only for being idle
+	listening    bool          // for break requests
+	heldSince    time.Time     // when held last rose from 0
+	lastUsed     time.Time     // when it last became idle
+	shortest     time.Duration // a lower bound on the server's idle timeout
+	ping         *wire.Reply   // the latest heartbeat
+	pingSent     clock.Reading // just before that was sent
 }
 
 // open starts to connect a session. It requires p.mu.
@@ -171,7 +171,7 @@ func (s *Member) run(ctx context.Context) {
 	s.pool.mu.Lock()
 	s.remove()
 	owesReply := s.Delay() > 0 && !s.control
-	inUse := s.slots > 0 || owesReply
+	inUse := s.reservations > 0 || owesReply
 	reusable := s.retired && !s.ReadOnly && s.Delay() == 0
 	s.pool.mu.Unlock()
 	if reusable && !s.Pooled() { // a pooler has few sessions, and other clients queue for them
@@ -205,7 +205,7 @@ func (s *Member) maintain() bool {
 	next := checkInterval
 	idle := time.Since(s.lastUsed)
 	dead := s.held == 0 && s.stalled() // a valid lease keeps even a silent session open
-	unneeded := s.slots == 0 && idle > s.keep
+	unneeded := s.reservations == 0 && idle > s.keep
 	switch {
 	case dead, unneeded:
 		s.retired = !dead
@@ -217,7 +217,7 @@ func (s *Member) maintain() bool {
 			next = untilListen
 		}
 		s.updateListen()
-	case s.slots > 0: // it is in use, but has no valid lease
+	case s.reservations > 0: // it is in use, but has no valid lease
 	case s.shortest >= s.idleTimeout(): // it is idle, and no lock's TTL is in effect
 		s.updateListen()
 	case idle >= s.resetAfter(): // the last lock's TTL would soon end the session
@@ -285,7 +285,7 @@ func (s *Member) alive() bool {
 
 // shared reports whether the session has locks or attempts, and can take more.
 func (s *Member) shared() bool {
-	usedByLocks := s.slots > 0 && s.waiter == nil
+	usedByLocks := s.reservations > 0 && s.waiter == nil
 	return usedByLocks && s.alive()
 }
 
@@ -331,16 +331,16 @@ func (s *Member) cost(need Need) float64 {
 	return cost
 }
 
-// add returns a slot that is ready when the session can issue tokens.
-func (s *Member) add(need Need) *Slot {
+// add returns a reservation that is ready when the session can issue tokens.
+func (s *Member) add(need Need) *Reservation {
 	if s.prepared == nil {
 		s.prepared = s.pool.start(s.prepare)
 	}
-	return s.newSlot(need, s.prepared)
+	return s.newReservation(need, s.prepared)
 }
 
-func (s *Member) newSlot(need Need, ready *task) *Slot {
+func (s *Member) newReservation(need Need, ready *task) *Reservation {
 	s.needs[need]++
-	s.slots++
-	return &Slot{Member: s, need: need, ready: ready}
+	s.reservations++
+	return &Reservation{Member: s, need: need, ready: ready}
 }

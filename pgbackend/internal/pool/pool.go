@@ -64,7 +64,7 @@ type Pool struct {
 	places   chan struct{} // a semaphore for members, held until the server has ended the session
 	warnOnce sync.Once
 
-	mu       sync.Mutex // also guards Member and Slot
+	mu       sync.Mutex // also guards Member and Reservation
 	members  []*Member
 	control  *Member
 	spares   []*session.Session // oldest first; see spare.go
@@ -98,19 +98,19 @@ func (p *Pool) Close() {
 	p.cfg.Dialer.Wait()
 }
 
-// Need describes the lock that a slot is for.
+// Need describes the lock that a reservation is for.
 type Need struct {
 	TTL      time.Duration
 	NoExtend bool
 }
 
-// Reserve returns a slot on a shared session, once that has room for another attempt. It picks
+// Reserve returns a reservation on a shared session, once that has room for another attempt. It picks
 // prefer, which may be nil, if that fits.
-func (p *Pool) Reserve(ctx context.Context, need Need, prefer *Member) (*Slot, error) {
+func (p *Pool) Reserve(ctx context.Context, need Need, prefer *Member) (*Reservation, error) {
 	p.mu.Lock()
-	slot := p.pick(need, prefer).add(need)
+	reservation := p.pick(need, prefer).add(need)
 	p.mu.Unlock()
-	return slot, slot.await(ctx)
+	return reservation, reservation.await(ctx)
 }
 
 // pick chooses the session for a lock. It requires p.mu.
@@ -167,7 +167,7 @@ func (p *Pool) holders() (n int) {
 // which bounds the total. It requires p.mu.
 func (p *Pool) vacant(role string) *Member {
 	for _, s := range p.members {
-		if s.slots == 0 && s.alive() {
+		if s.reservations == 0 && s.alive() {
 			return s
 		}
 	}
@@ -176,21 +176,21 @@ func (p *Pool) vacant(role string) *Member {
 	return s
 }
 
-// ReserveWaiter returns a slot that has a session to itself, and the number of callers that are
+// ReserveWaiter returns a reservation that has a session to itself, and the number of callers that are
 // still queued for one. Callers are served in order.
-func (p *Pool) ReserveWaiter(ctx context.Context, need Need) (_ *Slot, queued int, err error) {
+func (p *Pool) ReserveWaiter(ctx context.Context, need Need) (_ *Reservation, queued int, err error) {
 	if err := p.awaitWaiterPlace(ctx); err != nil {
 		return nil, 0, err
 	}
 	p.mu.Lock()
 	// Promoted waiters may take about half of the holder sessions. The rest are for other TTLs.
 	promotable := p.cfg.Holders > 1 && 2*p.holders() < p.cfg.Holders
-	slot := p.vacant("wait").add(need)
-	slot.Promotable = promotable
-	slot.monopolize(p.waiters)
+	reservation := p.vacant("wait").add(need)
+	reservation.Promotable = promotable
+	reservation.monopolize(p.waiters)
 	queued = p.queued
 	p.mu.Unlock()
-	return slot, queued, slot.await(ctx)
+	return reservation, queued, reservation.await(ctx)
 }
 
 // Queued returns the number of callers that wait for a waiter's session.
@@ -249,15 +249,15 @@ func (p *Pool) execOnce(ctx context.Context, sql string) ([]wire.Row, error) {
 	}
 	p.mu.Lock()
 	s := p.vacant("record")
-	slot := s.newSlot(Need{}, s.dialed)
-	slot.monopolize(p.records)
+	reservation := s.newReservation(Need{}, s.dialed)
+	reservation.monopolize(p.records)
 	p.mu.Unlock()
-	if err := slot.await(ctx); err != nil {
+	if err := reservation.await(ctx); err != nil {
 		return nil, err
 	}
-	reply := slot.Send(sql)
+	reply := reservation.Send(sql)
 	freed := p.start(func(ctx context.Context) error {
-		defer slot.Free()
+		defer reservation.Free()
 		return reply.Wait(ctx)
 	})
 	if err := freed.wait(ctx); err != nil { // so that the caller's next call can reuse the session

@@ -43,7 +43,7 @@ func (p *Pool) probeIdle() {
 		if s == nil || s.Session == nil { // it is not open yet
 			continue
 		}
-		idle := s.slots == 0 && s.Delay() == 0
+		idle := s.reservations == 0 && s.Delay() == 0
 		if idle {
 			s.Send(s.SQL.Ping())
 		}

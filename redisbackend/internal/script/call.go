@@ -49,7 +49,7 @@ func (c Call) withReaders(script Script) Call {
 	return c
 }
 
-// StateOnly returns the call with only the lock's state declared. While a cluster migrates a slot,
+// StateOnly returns the call with only the lock's state declared. While a cluster migrates a hash slot,
 // it refuses calls with several keys unless all of them exist.
 func (c Call) StateOnly() Call {
 	c.Keys = c.Keys[:1]

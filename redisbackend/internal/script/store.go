@@ -55,7 +55,7 @@ var (
 )
 
 // StateKey returns the key of a lock's state. The name is its hash tag, which keeps the lock's keys
-// in one cluster slot.
+// in one hash slot.
 func (s *Store) StateKey(name string) string { return s.prefix + "{" + escapeName.Replace(name) + "}" }
 
 const tombstoneInfix = ":gone:"

@@ -19,8 +19,8 @@ const maxRedirects = 8
 
 var errRedirects = backend.Unavailable(errors.New("too many cluster redirects"))
 
-// SlotsFunc is the application's replacement for CLUSTER SLOTS.
-type SlotsFunc = func(context.Context) ([]redis.ClusterSlot, error)
+// HashSlotsFunc is the application's replacement for CLUSTER SLOTS.
+type HashSlotsFunc = func(context.Context) ([]redis.ClusterSlot, error)
 
 // cluster is a Router for a Redis Cluster.
 //
@@ -29,7 +29,7 @@ type SlotsFunc = func(context.Context) ([]redis.ClusterSlot, error)
 type cluster struct {
 	cfg      transport.Config
 	seeds    []*transport.Node // for discovery only
-	custom   SlotsFunc         // may be nil
+	custom   HashSlotsFunc     // may be nil
 	replicas int
 	gate     *backend.Gate
 	refresh  refresher
@@ -45,7 +45,7 @@ type member struct {
 }
 
 // OpenCluster returns a Router for the cluster that the seeds belong to.
-func OpenCluster(ctx context.Context, cfg transport.Config, seeds []string, custom SlotsFunc) (Router, error) {
+func OpenCluster(ctx context.Context, cfg transport.Config, seeds []string, custom HashSlotsFunc) (Router, error) {
 	if len(seeds) == 0 && custom == nil {
 		return nil, errors.New("the client names no servers")
 	}
@@ -147,7 +147,7 @@ func (c *cluster) redirect(h *hop, err error) bool {
 
 // Subscribe uses any primary, because a cluster forwards messages to all nodes.
 func (c *cluster) Subscribe(ctx context.Context, channel string) (transport.Subscription, error) {
-	return c.node(c.layout.Load().owner(rand.N(slotCount))).Subscribe(ctx, channel)
+	return c.node(c.layout.Load().owner(rand.N(hashSlotCount))).Subscribe(ctx, channel)
 }
 
 func (c *cluster) Primaries(ctx context.Context) ([]*transport.Node, error) {

@@ -47,11 +47,11 @@ func (c *cluster) reload(ctx context.Context) error {
 // a current one.
 func (c *cluster) discover(ctx context.Context, known *layout) (*layout, error) {
 	if c.custom != nil {
-		slots, err := c.custom(ctx)
+		hashSlots, err := c.custom(ctx)
 		if err != nil {
 			return nil, transport.Explain(err)
 		}
-		return newLayout(slots)
+		return newLayout(hashSlots)
 	}
 	survey := transport.Survey[*layout]{
 		Need:   1,
@@ -74,7 +74,7 @@ func (c *cluster) discover(ctx context.Context, known *layout) (*layout, error) 
 	found, errs := transport.Survey[*layout]{
 		Ask: askLayout, Need: 1,
 		Enough: func(found []*layout) bool {
-			return len(known.slots) == 0 && len(largestGroup(found)) > len(c.seeds)/2
+			return len(known.hashSlots) == 0 && len(largestGroup(found)) > len(c.seeds)/2
 		},
 	}.Run(ctx, c.seeds)
 	if len(found) == 0 {
@@ -87,7 +87,7 @@ func (c *cluster) discover(ctx context.Context, known *layout) (*layout, error) 
 func choose(known *layout, found []*layout, seeds int) (*layout, error) {
 	group := largestGroup(found)
 	best := newest(group)
-	firstLayout := len(known.slots) == 0
+	firstLayout := len(known.hashSlots) == 0
 	rebuilt := !best.sameCluster(known) && len(group) > seeds/2
 	unanimous := seeds > 1 && len(group) == seeds
 	restored := unanimous && !best.down // with lower epochs
@@ -97,7 +97,7 @@ func choose(known *layout, found []*layout, seeds int) (*layout, error) {
 	case firstLayout, best.succeeds(known), rebuilt, restored:
 		return best, nil
 	}
-	return nil, backend.Unavailable(errors.New("no reachable server has the cluster's current slots"))
+	return nil, backend.Unavailable(errors.New("no reachable server has the cluster's current hash slots"))
 }
 
 // largestGroup returns the layouts of the cluster that most of found describe.
@@ -131,7 +131,7 @@ func (c *cluster) adopt(known, found *layout) {
 	}
 	c.layout.Store(found)
 	for addr, m := range c.members {
-		// A node that imports its first slot is in no layout yet.
+		// A node that imports its first hash slot is in no layout yet.
 		importing := !slices.Contains(known.addrs, addr) && time.Since(m.used) < maxRefresh
 		if !slices.Contains(found.addrs, addr) && !importing {
 			delete(c.members, addr)

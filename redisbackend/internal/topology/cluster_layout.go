@@ -14,11 +14,11 @@ import (
 	"github.com/locker/locker/redisbackend/internal/transport"
 )
 
-const slotCount = 16384
+const hashSlotCount = 16384
 
 // layout is one server's view of a cluster. It does not change once it is in use.
 type layout struct {
-	slots     []redis.ClusterSlot // sorted, each with at least one node
+	hashSlots []redis.ClusterSlot // sorted, each with at least one node
 	primaries []string
 	addrs     []string // of primaries and replicas
 	ids       []string
@@ -26,22 +26,22 @@ type layout struct {
 	down      bool
 }
 
-func newLayout(slots []redis.ClusterSlot) (*layout, error) {
+func newLayout(hashSlots []redis.ClusterSlot) (*layout, error) {
 	l := &layout{}
-	for _, slot := range slots {
-		for i, node := range slot.Nodes {
+	for _, hashSlot := range hashSlots {
+		for i, node := range hashSlot.Nodes {
 			if i == 0 {
-				l.slots = append(l.slots, slot)
+				l.hashSlots = append(l.hashSlots, hashSlot)
 				l.primaries = append(l.primaries, node.Addr)
 			}
 			l.addrs = append(l.addrs, node.Addr)
 			l.ids = append(l.ids, node.ID)
 		}
 	}
-	if len(l.slots) == 0 {
-		return nil, backend.Unavailable(errors.New("the cluster is down: no slots are assigned"))
+	if len(l.hashSlots) == 0 {
+		return nil, backend.Unavailable(errors.New("the cluster is down: no hash slots are assigned"))
 	}
-	slices.SortFunc(l.slots, func(a, b redis.ClusterSlot) int { return cmp.Compare(a.Start, b.Start) })
+	slices.SortFunc(l.hashSlots, func(a, b redis.ClusterSlot) int { return cmp.Compare(a.Start, b.Start) })
 	l.primaries = unique(l.primaries)
 	l.addrs = unique(l.addrs)
 	l.ids = unique(l.ids)
@@ -55,17 +55,17 @@ func unique(list []string) []string {
 
 // readLayout queries the server at origin.
 func readLayout(ctx context.Context, pipe redis.Pipeliner, origin string) (*layout, error) {
-	info, slots := pipe.ClusterInfo(ctx), pipe.ClusterSlots(ctx)
+	info, hashSlots := pipe.ClusterInfo(ctx), pipe.ClusterSlots(ctx)
 	_, _ = pipe.Exec(ctx) // CLUSTER INFO is optional
-	if err := slots.Err(); err != nil {
+	if err := hashSlots.Err(); err != nil {
 		return nil, err
 	}
-	for _, slot := range slots.Val() {
-		for i, node := range slot.Nodes {
-			slot.Nodes[i].Addr = nodeAddr(node.Addr, origin)
+	for _, hashSlot := range hashSlots.Val() {
+		for i, node := range hashSlot.Nodes {
+			hashSlot.Nodes[i].Addr = nodeAddr(node.Addr, origin)
 		}
 	}
-	l, err := newLayout(slots.Val())
+	l, err := newLayout(hashSlots.Val())
 	if err != nil {
 		return nil, err
 	}
@@ -99,15 +99,16 @@ func (l *layout) sameCluster(other *layout) bool {
 
 func (l *layout) succeeds(known *layout) bool { return l.sameCluster(known) && l.epoch >= known.epoch }
 
-// owner returns the address of a slot's primary, or of a neighbor if the slot is unassigned.
-func (l *layout) owner(slot int) string {
-	i, _ := slices.BinarySearchFunc(l.slots, slot, func(s redis.ClusterSlot, slot int) int {
-		return cmp.Compare(s.End, slot)
+// owner returns the address of a hash slot's primary, or of a neighbor if the hash slot is unassigned.
+func (l *layout) owner(hashSlot int) string {
+	i, _ := slices.BinarySearchFunc(l.hashSlots, hashSlot, func(s redis.ClusterSlot, hashSlot int) int {
+		return cmp.Compare(s.End, hashSlot)
 	})
-	return l.slots[min(i, len(l.slots)-1)].Nodes[0].Addr
+	return l.hashSlots[min(i, len(l.hashSlots)-1)].Nodes[0].Addr
 }
 
-// Slot returns the cluster slot of a key with a hash tag: the tag's CRC-16/XMODEM, modulo 16384.
+// Slot returns the hash slot of a key with a hash tag: the tag's CRC-16/XMODEM, modulo 16384.
+// The tests of earlier releases call it by this name.
 func Slot(key string) int {
 	_, tag, _ := strings.Cut(key, "{")
 	tag, _, _ = strings.Cut(tag, "}")
@@ -120,5 +121,5 @@ func Slot(key string) int {
 			crc = (crc << 1) ^ (polynomial * topBit)
 		}
 	}
-	return int(crc % slotCount)
+	return int(crc % hashSlotCount)
 }

@@ -1,5 +1,5 @@
 // Package topology finds the primary that serves a lock: a single server, the primary that
-// Sentinels name, or the owner of a cluster slot.
+// Sentinels name, or the owner of a hash slot.
 package topology
 
 import (

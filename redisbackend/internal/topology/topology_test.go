@@ -25,7 +25,7 @@ e 127.0.0.1:9@10 slave b 0 0 2 connected
 
 func TestChoose(t *testing.T) {
 	view := func(id string, epoch int) *layout {
-		return &layout{slots: make([]redis.ClusterSlot, 1), ids: []string{id}, epoch: epoch}
+		return &layout{hashSlots: make([]redis.ClusterSlot, 1), ids: []string{id}, epoch: epoch}
 	}
 	known, older, newer, foreign := view("a", 5), view("a", 1), view("a", 6), view("b", 50)
 	for name, c := range map[string]struct {

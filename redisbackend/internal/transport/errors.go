@@ -167,7 +167,7 @@ var hints = []struct{ sign, hint string }{
 	{"MISCONF", "the server cannot write to its disk"},
 	{"MOVED ", "the server is part of a cluster (write redis+cluster:// or pass a *redis.ClusterClient)"},
 	{"cluster support disabled", "the server is not part of a cluster (write redis://)"},
-	{"non local key", "the lock's slot is being migrated"},
+	{"non local key", "the lock's hash slot is being migrated"},
 	{"can't parse", "the server does not speak the Redis protocol (check host and port)"},
 	{"invalid reply", "the server does not speak the Redis protocol (check host and port)"},
 	{"does not look like a TLS handshake", "the server does not speak TLS (write redis://)"},

@@ -6,7 +6,7 @@ import (
 	"sync"
 )
 
-// priority orders the statements that wait for a slot.
+// priority orders the statements that wait for a place.
 type priority int
 
 const (
@@ -18,39 +18,39 @@ const (
 	priorities          // the number of priorities
 )
 
-// slots is a semaphore whose permits are numbered. It serves waiters by priority, and then in order.
-type slots struct {
+// places is a semaphore whose places are numbered. It serves waiters by priority, and then in order.
+type places struct {
 	mu      sync.Mutex
 	free    []int
 	waiting [priorities]list.List // of chan int
 }
 
-func newSlots(n int) *slots {
-	s := new(slots)
-	for slot := range n {
-		s.free = append(s.free, slot)
+func newPlaces(n int) *places {
+	s := new(places)
+	for place := range n {
+		s.free = append(s.free, place)
 	}
 	return s
 }
 
-func (s *slots) take(ctx context.Context, p priority) (int, error) {
+func (s *places) take(ctx context.Context, p priority) (int, error) {
 	s.mu.Lock()
 	if last := len(s.free) - 1; last >= 0 {
 		defer s.mu.Unlock()
-		slot := s.free[last]
+		place := s.free[last]
 		s.free = s.free[:last]
-		return slot, nil
+		return place, nil
 	}
 	granted := make(chan int, 1)
-	place := s.waiting[p].PushBack(granted)
+	element := s.waiting[p].PushBack(granted)
 	s.mu.Unlock()
 	select {
-	case slot := <-granted:
-		return slot, nil
+	case place := <-granted:
+		return place, nil
 	case <-ctx.Done():
 	}
 	s.mu.Lock()
-	s.waiting[p].Remove(place) // does nothing if put was first
+	s.waiting[p].Remove(element) // does nothing if put was first
 	s.mu.Unlock()
 	if len(granted) > 0 {
 		s.put(<-granted)
@@ -58,14 +58,14 @@ func (s *slots) take(ctx context.Context, p priority) (int, error) {
 	return 0, ctx.Err()
 }
 
-func (s *slots) put(slot int) {
+func (s *places) put(place int) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	for p := range s.waiting {
 		if first := s.waiting[p].Front(); first != nil {
-			s.waiting[p].Remove(first).(chan int) <- slot
+			s.waiting[p].Remove(first).(chan int) <- place
 			return
 		}
 	}
-	s.free = append(s.free, slot)
+	s.free = append(s.free, place)
 }

@@ -54,7 +54,7 @@ func (d *directory) update(ctx context.Context, key string, f func(*txn) error) 
 	return d.updateUnless(ctx, key, func() bool { return false }, f)
 }
 
-// expire hands over the lock of key if its lease has ended. All waiters may call it at once, so
+// expire hands off the lock of key if its lease has ended. All waiters may call it at once, so
 // only the first one reads the queue.
 func (d *directory) expire(ctx context.Context, key string) error {
 	held := func() bool { return loadHolder(d.stateFile(key), key).heldAt(bootNow()) }

@@ -19,9 +19,9 @@ const (
 	retryTimeout   = time.Minute
 )
 
-// handoverGap is how far a run advances the record's sequence number when it takes over from a run
+// takeoverGap is how far a run advances the record's sequence number when it takes over from a run
 // with the same token. That run has detached the lock and may still write, but not this many times.
-const handoverGap = 1 << 20
+const takeoverGap = 1 << 20
 
 // runner performs one call of a job. It claims the record, writes it before the work, and writes it
 // again afterwards.
@@ -53,7 +53,7 @@ func (r *runner) run(ctx context.Context, lock *locker.Lock) error {
 	}
 	r.id = runID(lock.Token(), r.seq)
 	if last := r.state.Last; last.Outcome == Running && last.Token == lock.Token() {
-		r.seq += handoverGap
+		r.seq += takeoverGap
 	}
 	r.state.markVanished()
 	r.state.Recovering = false // a recovery that is still on record has vanished
@@ -258,8 +258,8 @@ func (r *runner) refresh(ctx context.Context) error {
 		return err
 	}
 	deleted := stored.Last.Outcome == "" // the record must then stay empty
-	handedOver := seq > r.seq
-	if deleted || handedOver {
+	takenOver := seq > r.seq
+	if deleted || takenOver {
 		return r.job.fail(locker.ErrStaleToken)
 	}
 	r.state.checkpoint, r.state.CheckpointPeriod, r.unsure = stored.checkpoint, stored.CheckpointPeriod, false

@@ -23,7 +23,7 @@ const benchHelp = `Measures latency and throughput from this host, on keys under
   round trip    inspect a free key, which is the cheapest request
   uncontended   acquire and release a key that no other client wants
   contended     acquire and release one key from all clients at once
-  handover      from one client's release to a waiter's grant
+  handoff       from one client's release to a waiter's grant
   held          extend one of 1,000 held locks
 
 Examples:
@@ -94,7 +94,7 @@ func (b *benchmark) run(ctx context.Context) error {
 		{"round trip", (*benchmark).roundTrip},
 		{"uncontended", (*benchmark).uncontended},
 		{"contended", (*benchmark).contended},
-		{"handover", (*benchmark).handover},
+		{"handoff", (*benchmark).handoff},
 		{"held", (*benchmark).held},
 	} {
 		took, err := s.run(b, ctx)
@@ -203,7 +203,7 @@ func (b *benchmark) contended(ctx context.Context) (all []time.Duration, err err
 	return all, err
 }
 
-func (b *benchmark) handover(ctx context.Context) (took []time.Duration, err error) {
+func (b *benchmark) handoff(ctx context.Context) (took []time.Duration, err error) {
 	holder, err := locker.Open(ctx, b.url)
 	if err != nil {
 		return nil, err
@@ -214,7 +214,7 @@ func (b *benchmark) handover(ctx context.Context) (took []time.Duration, err err
 		return nil, err
 	}
 	defer next.Close()
-	key := b.key("handover")
+	key := b.key("handoff")
 	lock, err := holder.Acquire(ctx, key)
 	over := time.Now().Add(b.duration)
 	for err == nil && time.Now().Before(over) {

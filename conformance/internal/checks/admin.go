@@ -102,7 +102,7 @@ func inspects(t *trial) {
 	}
 	t.release(l, lease)
 	second := receive(t, waiting, max(t.caps.Fallback+t.slack, t.freed()), "a waiter gets the key that was released").lease
-	held("after a handover", second, "", 0)
+	held("after a handoff", second, "", 0)
 	t.release(observer, second)
 	free("after a release")
 	third := t.acquire(l, key, noExtend, labelled("third"))

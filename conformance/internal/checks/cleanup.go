@@ -255,9 +255,9 @@ func (t *trial) cancelSecond(key string) (took time.Duration) {
 	}
 
 	t.release(holder, held)
-	handover := t.TTL + t.caps.Fallback + t.slack
+	handoff := t.TTL + t.caps.Fallback + t.slack
 	for _, next := range []int{0, 2} {
-		o := receive(t, outcomes, handover, fmt.Sprintf("waiter %d gets the lock, after waiter 1 was canceled", next))
+		o := receive(t, outcomes, handoff, fmt.Sprintf("waiter %d gets the lock, after waiter 1 was canceled", next))
 		if t.caps.Fair && o.waiter != next {
 			t.Errorf(Liveness, "waiter %d acquired the lock before waiter %d", o.waiter, next)
 		}

@@ -15,10 +15,10 @@ import (
 
 var waitingChecks = []check{
 	{
-		name:   "handover",
+		name:   "handover", // the released name
 		clause: "With Capabilities.Notifies, a release wakes the next waiter immediately.",
 		alone:  true,
-		run:    handover,
+		run:    handoff,
 	},
 	{
 		name:   "lost-wakeup",
@@ -81,8 +81,8 @@ func (t *trial) queueUp(
 	return got
 }
 
-func handover(t *trial) {
-	const handovers, rounds = 50, 3
+func handoff(t *trial) {
+	const handoffs, rounds = 50, 3
 	if !t.caps.Notifies {
 		t.Skipf(pollsOnly)
 	}
@@ -93,7 +93,7 @@ func handover(t *trial) {
 	lease := t.acquire(holder, key, ttl(t.long))
 	// Time a plain call next to each handoff, as a measure of how busy the machine is.
 	round := func() (took, calls []time.Duration) {
-		for range handovers {
+		for range handoffs {
 			granted := t.queueUp(next, nextNet, observer, key, 1)
 			asked := time.Now()
 			t.mustBeHeld(observer, key)
@@ -113,12 +113,12 @@ func handover(t *trial) {
 	const atOnce = 20 * time.Millisecond
 	for range rounds {
 		took, calls := round()
-		usual, most := 3*calls[handovers/2]+atOnce, 3*t.rtt+t.slack
-		if took[handovers/2] <= usual && took[handovers-2] <= most {
+		usual, most := 3*calls[handoffs/2]+atOnce, 3*t.rtt+t.slack
+		if took[handoffs/2] <= usual && took[handoffs-2] <= most {
 			return
 		}
 		t.Logf("%d handoffs: median %v, second slowest %v; a plain call takes %v, so the limits are %v and %v",
-			handovers, took[handovers/2], took[handovers-2], calls[handovers/2], usual, most)
+			handoffs, took[handoffs/2], took[handoffs-2], calls[handoffs/2], usual, most)
 	}
 	t.Errorf(Liveness, "handoffs were too slow in all %d rounds", rounds)
 }

@@ -23,7 +23,7 @@ const benchHelp = `Measures latency and throughput from this host, on keys under
   round trip    inspect a free key, which is the cheapest request
   uncontended   acquire and release a key that no other client wants
   contended     acquire and release one key from all clients at once
-  handoff       from one client's release to a waiter's grant
+  handover      the handoff from one client's release to a waiter's grant
   held          extend one of 1,000 held locks
 
 Examples:
@@ -94,7 +94,7 @@ func (b *benchmark) run(ctx context.Context) error {
 		{"round trip", (*benchmark).roundTrip},
 		{"uncontended", (*benchmark).uncontended},
 		{"contended", (*benchmark).contended},
-		{"handoff", (*benchmark).handoff},
+		{"handover", (*benchmark).handoff}, // scripts may look for the released name
 		{"held", (*benchmark).held},
 	} {
 		took, err := s.run(b, ctx)

@@ -161,7 +161,7 @@ func TestBench(t *testing.T) {
 	locks := lockFolder(t)
 	s := run(t, locks, "bench", "--duration", "100ms", "--clients", "3")
 	s.ends(0, "")
-	for _, line := range []string{"round trip", "uncontended", "contended", "handoff", "held"} {
+	for _, line := range []string{"round trip", "uncontended", "contended", "handover", "held"} {
 		if !regexp.MustCompile(`(?m)^ *` + line + ` +[\d.]+[µm]?s +[\d.]+[µm]?s +\d+$`).MatchString(s.out.String()) {
 			t.Errorf("there is no line %q in\n%s", line, s.out.String())
 		}

@@ -136,7 +136,7 @@ func testRecord(b backend) {
 
 func testBench(b backend) {
 	servertest.Long(b.T)
-	b.start("bench", "--duration", "100ms", "--clients", "3").ends(0, "handoff")
+	b.start("bench", "--duration", "100ms", "--clients", "3").ends(0, "handover")
 }
 
 func testDefaultKey(b backend) {

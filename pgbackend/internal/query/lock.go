@@ -60,7 +60,7 @@ const Busy = -1
 type Attempt struct {
 	Key      Key
 	Mode     Mode
-	Queued   bool    // the request has waited its turn and need not yield to other waiters
+	Queued   bool    // the request has waited in the queue and need not yield to other waiters
 	Timeout  Timeout // applied to the session if the key is granted
 	Sequence int64   // the OID of the token sequence, or 0 for transaction IDs
 	Above    int64   // the key is granted only with a token above this one

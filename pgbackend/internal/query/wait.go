@@ -19,9 +19,9 @@ func (s Statements) prepareWaits() []string {
 		s.prepare("keep_queue", `(int8, int8) AS SELECT '`+RowGranted+`', CASE
 			WHEN pg_try_advisory_xact_lock($1) THEN pg_try_advisory_lock($2) END`),
 		s.prepare("keep_queue_shared", `(int8, int8) AS VALUES
-			('`+RowOpen+`', current_setting('locker.turn', true) = 'open'),
+			('`+RowOpen+`', current_setting('locker.round', true) = 'open'),
 			('`+RowGranted+`', CASE
-				WHEN current_setting('locker.turn', true) IS DISTINCT FROM 'waited' THEN false
+				WHEN current_setting('locker.round', true) IS DISTINCT FROM 'waited' THEN false
 				WHEN pg_try_advisory_lock_shared($1) THEN pg_try_advisory_lock_shared($2) END)`),
 		s.prepare("unlock", "(int8) AS SELECT pg_advisory_unlock($1)"),
 		s.prepare("unlock_shared", "(int8, int8) AS SELECT pg_advisory_unlock_shared($1), pg_advisory_unlock_shared($2)"),
@@ -47,7 +47,7 @@ const (
 		EXCEPTION WHEN lock_not_available OR query_canceled THEN NULL; END$$; `
 	readerWaits = `DO $$BEGIN
 		PERFORM pg_advisory_xact_lock_shared(current_setting('locker.queue')::int8);
-		PERFORM set_config('locker.turn', CASE
+		PERFORM set_config('locker.round', CASE
 			WHEN pg_try_advisory_xact_lock_shared(current_setting('locker.lock')::int8) THEN 'open'
 			WHEN pg_advisory_xact_lock_shared(current_setting('locker.lock')::int8) IS NOT NULL THEN 'waited' END, true);
 		EXCEPTION WHEN lock_not_available OR query_canceled THEN NULL; END$$; `
@@ -70,7 +70,7 @@ func (s Statements) Resume(k Key) string {
 	return fmt.Sprintf("EXECUTE locker_resume_%x(%d); ", s, k.Queue)
 }
 
-// KeepQueue takes the queue lock for the session if it is the waiter's turn. RowGranted says
+// KeepQueue takes the queue lock for the session if the waiter is next. RowGranted says
 // whether it did. A reader also keeps the key, because new writers do not yield to a shared queue lock.
 func (s Statements) KeepQueue(k Key, m Mode) string {
 	return fmt.Sprintf("EXECUTE locker_keep_queue%s_%x(%d, %d)", m, s, k.Lock, k.Queue)

@@ -50,7 +50,7 @@ test: setup ## standard tier: also run those on single servers, with the race de
 
 test-all: test-long test-modules torture test-containers ## long tier: run everything
 
-test-long: setup-long ## run the long tier of the root module
+test-long: setup bin/kube-apiserver ## run the long tier of the root module
 	$(LONG_TEST) ./...
 	$(LONG_TEST) -tags locker_portable ./filebackend
 	$(LONG_TEST) -tags locker_portable -run TestMixedVersions/file ./internal/test/compat

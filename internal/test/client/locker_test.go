@@ -110,7 +110,7 @@ func TestErrors(t *testing.T) {
 type prefixer struct{ locker.Locker }
 
 // A blind decorator inspects by itself.
-type blind struct{ decorator }
+type blind struct{ unwrapping }
 
 func (blind) Inspect(context.Context, string) (locker.Holding, error) {
 	return locker.Holding{}, errRefused
@@ -123,11 +123,11 @@ func TestAsLooksThroughUnwrap(t *testing.T) {
 		want bool
 	}{
 		"itself":            {back, true},
-		"decorated":         {decorator{back}, true},
-		"twice":             {decorator{decorator{back}}, true},
+		"decorated":         {unwrapping{back}, true},
+		"twice":             {unwrapping{unwrapping{back}}, true},
 		"behind a prefixer": {prefixer{back}, false},
-		"and decorated":     {decorator{prefixer{back}}, false},
-		"nothing inside":    {decorator{nil}, false},
+		"and decorated":     {unwrapping{prefixer{back}}, false},
+		"nothing inside":    {unwrapping{nil}, false},
 		"nothing":           {nil, false},
 	} {
 		inspector, ok := locker.As[locker.Inspector](c.l)
@@ -135,13 +135,13 @@ func TestAsLooksThroughUnwrap(t *testing.T) {
 			t.Errorf("%s: got %v, %v", name, inspector, ok)
 		}
 	}
-	if got, ok := locker.As[locker.Inspector](blind{decorator{back}}); !ok || got == locker.Inspector(back) {
+	if got, ok := locker.As[locker.Inspector](blind{unwrapping{back}}); !ok || got == locker.Inspector(back) {
 		t.Error("the outermost does not win")
 	}
-	if got, ok := locker.As[*membackend.Backend](decorator{back}); !ok || got != back {
+	if got, ok := locker.As[*membackend.Backend](unwrapping{back}); !ok || got != back {
 		t.Error("a backend's own type is not found")
 	}
-	if _, err := newClient(t, blind{decorator{back}}).Inspect(t.Context(), "k"); !errors.Is(err, errRefused) {
+	if _, err := newClient(t, blind{unwrapping{back}}).Inspect(t.Context(), "k"); !errors.Is(err, errRefused) {
 		t.Error("Client.Inspect:", err)
 	}
 }

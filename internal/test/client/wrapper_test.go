@@ -14,6 +14,18 @@ type embedding struct{ *batching }
 
 func (e embedding) Unwrap() locker.Locker { return e.batching }
 
+// forwarding passes on the backend's batches, unless it is wrapped itself.
+type forwarding struct{ *batching }
+
+func (f forwarding) Unwrap() locker.Locker { return f.batching }
+
+func (f forwarding) BatchLimit(l locker.Locker) int {
+	if l != f {
+		return 0
+	}
+	return f.batching.BatchLimit(f.batching)
+}
+
 func TestWrapperThatLosesBatchesIsLoggedOnce(t *testing.T) {
 	withUnwrap := func(b *batching) locker.Locker { return unwrapping{b} }
 	for _, c := range []struct {
@@ -26,8 +38,8 @@ func TestWrapperThatLosesBatchesIsLoggedOnce(t *testing.T) {
 		{"with Unwrap", withUnwrap, slog.LevelDebug, 1, false},
 		{"at the default level", withUnwrap, slog.LevelInfo, 0, false},
 		{"embedded", func(b *batching) locker.Locker { return embedding{b} }, slog.LevelDebug, 1, false},
-		{"around one that forwards", func(b *batching) locker.Locker { return unwrapping{&logged{b}} }, slog.LevelDebug, 1, false},
-		{"forwarding", func(b *batching) locker.Locker { return &logged{b} }, slog.LevelDebug, 0, true},
+		{"around one that forwards", func(b *batching) locker.Locker { return unwrapping{forwarding{b}} }, slog.LevelDebug, 1, false},
+		{"forwarding", func(b *batching) locker.Locker { return forwarding{b} }, slog.LevelDebug, 0, true},
 		{"no wrapper", func(b *batching) locker.Locker { return b }, slog.LevelDebug, 0, true},
 		{"no batches to lose", func(b *batching) locker.Locker { return unwrapping{b.spy} }, slog.LevelDebug, 0, false},
 	} {

@@ -70,8 +70,8 @@ func TestYearOfFailuresOnTimeIsSilent(t *testing.T) {
 func TestStatusListsGapsUntilTheyAreBackfilled(t *testing.T) {
 	onSite(t, func(t *testing.T, s *site) {
 		first := time.Now()
-		run := func(n time.Duration, work step, want error) string {
-			at := first.Add((n - 1) * day)
+		run := func(n int, work step, want error) string {
+			at := first.Add(time.Duration(n-1) * day)
 			time.Sleep(time.Until(at))
 			s.do(job.Job{Every: day, Offset: -time.Hour, At: at, Force: true, Work: work}, want)
 			status := s.status()

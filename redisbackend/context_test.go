@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/locker/locker"
+	"github.com/locker/locker/internal/servertest"
 )
 
 // Calls return their context's error promptly, even if the server hangs.
@@ -56,6 +57,7 @@ func TestCallsEndWithTheirCtx(t *testing.T) {
 }
 
 func TestOpenEndsWithItsCtx(t *testing.T) {
+	servertest.Standard(t)
 	t.Parallel()
 	silent := fake(t, func(conn net.Conn) { _, _ = conn.Read(make([]byte, 1)); <-t.Context().Done() })
 	for range 20 {

@@ -17,6 +17,7 @@ import (
 )
 
 func TestBadInput(t *testing.T) {
+	servertest.Standard(t)
 	t.Parallel()
 	base := t.TempDir()
 	locks := lockFolder(t)
@@ -144,6 +145,7 @@ func TestBadInput(t *testing.T) {
 }
 
 func TestAcceptedInput(t *testing.T) {
+	servertest.Standard(t)
 	t.Parallel()
 	locks := lockFolder(t)
 	hold(t, locks, "--key", "held")

@@ -153,6 +153,7 @@ func expectNothingLeft(t *testing.T, tmp string) {
 }
 
 func TestFolderStaysWhileAServerRuns(t *testing.T) {
+	Standard(t)
 	t.Setenv("TMPDIR", t.TempDir())
 	g, err := newGuard("sleeper")
 	if err != nil {

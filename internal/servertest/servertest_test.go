@@ -170,6 +170,7 @@ func TestGivenServer(t *testing.T) {
 }
 
 func TestPortTakenMeanwhile(t *testing.T) {
+	Standard(t)
 	requireRedis(t)
 	program, err := lookPath("", "redis-server", "valkey-server")
 	if err != nil {
@@ -205,6 +206,7 @@ func TestPortTakenMeanwhile(t *testing.T) {
 }
 
 func TestStartFails(t *testing.T) {
+	Standard(t)
 	requireRedis(t)
 	tmp := t.TempDir()
 	t.Setenv("TMPDIR", tmp)
@@ -232,6 +234,7 @@ func TestStartFails(t *testing.T) {
 }
 
 func TestStop(t *testing.T) {
+	Standard(t)
 	requireRedis(t)
 	tmp := t.TempDir()
 	t.Setenv("TMPDIR", tmp)
@@ -256,6 +259,7 @@ func TestStop(t *testing.T) {
 }
 
 func TestMissing(t *testing.T) {
+	Standard(t)
 	t.Setenv("PATH", t.TempDir())
 	t.Setenv("LOCKER_TEST_REDIS", "")
 	for _, c := range []struct{ require, verdict, says string }{

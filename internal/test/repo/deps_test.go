@@ -158,7 +158,7 @@ func TestImports(t *testing.T) {
 }
 
 // testCode lists the directory trees that only serve tests.
-var testCode = []string{"internal/test/", "internal/servertest/", "internal/faketime/", "torture/"}
+var testCode = []string{"internal/test/", "internal/servertest/", "internal/faketime/", "conformance/storetest", "torture/"}
 
 func (p goPackage) isTestCode() bool {
 	return covers("testing/", p.ImportPath) || slices.ContainsFunc(testCode, func(tree string) bool { return covers(tree, p.name()) })

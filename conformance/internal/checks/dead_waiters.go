@@ -123,6 +123,7 @@ func deadWaiters(t *trial) {
 				t.pass(delay / many / 2)
 			}
 		}
+		t.pass(t.rtt + t.slack/5) // or a poll that is still on its way could make a dead waiter the holder
 		t.release(a, held)
 		receive(t, alive.granted, within+t.slack, "the grant of a waiter behind five dead ones")
 	})

@@ -20,23 +20,26 @@ const pollsPerTurn = 16
 // maxCutShort ends a turn without a whole pause, because some callers never have time for one.
 const maxCutShort = 4
 
+// grantsPerPoll is a guess at how many times a rival could read and write a key in one poll interval.
+const grantsPerPoll = 30
+
 func (b *Backend) turnLength() time.Duration { return pollsPerTurn * b.opts.PollInterval }
 
 // turn is a run of grants of one key to this Backend, each within a poll of the previous release.
 type turn struct {
 	firstToken  uint64
 	held        time.Duration // by all its grants that have ended
-	idle        time.Duration // between its grants, while nobody asked for the key
+	idle        time.Duration // between its grants, less the time that a rival needs for one
 	longestHold time.Duration
 	cutShort    int // how many grants came after it was over
 }
 
 // isOver reports whether the pause is due. It is made at the release that comes closest to its time.
 func (b *Backend) isOver(t turn) bool {
-	return t.held+t.longestHold/2 >= b.turnLength()-b.opts.PollInterval
+	return t.held+t.idle+t.longestHold/2 >= b.turnLength()-b.opts.PollInterval
 }
 
-// hasGaps reports whether the key was free so often that other processes need no pause.
+// hasGaps reports whether the key was free so often that other processes have had their chance.
 func (t turn) hasGaps() bool { return t.idle >= t.held/3 }
 
 // lastRelease is this Backend's latest release of a key.
@@ -47,6 +50,10 @@ type lastRelease struct {
 	demanded  bool                      // a notice says that another process waits
 	ended     atomic.Pointer[time.Time] // when the store replied; nil until then
 }
+
+// needsNoPause reports whether the turn's gaps can stand in for its pause. A notice shows that they
+// were too short for a distant process.
+func (r *lastRelease) needsNoPause() bool { return r.hasGaps() && !r.demanded }
 
 // recentRelease returns the release that a grant of the key would follow within a turn, or nil.
 func (b *Backend) recentRelease(key string) *lastRelease {
@@ -68,7 +75,7 @@ func (a *acquisition) giveWay(ctx context.Context) {
 		last := a.recentRelease(a.req.Key)
 		a.follows = last
 		switch {
-		case last == nil, !a.isOver(last.turn), last.hasGaps():
+		case last == nil, !a.isOver(last.turn), last.needsNoPause():
 			return 0
 		case last.demanded:
 			return a.timeToSpare(ctx)
@@ -93,12 +100,12 @@ func (a *acquisition) turnOf(lease locker.Lease, previous uint64, sent time.Time
 	}
 	t := last.turn
 	if a.isOver(t) {
-		if t.hasGaps() || t.cutShort == maxCutShort {
+		if last.needsNoPause() || t.cutShort == maxCutShort {
 			return turn{firstToken: lease.Token}
 		}
 		t.cutShort++
 	} else if ended := last.ended.Load(); ended != nil {
-		t.idle += max(0, sent.Sub(*ended))
+		t.idle += max(0, sent.Sub(*ended)-a.opts.PollInterval/grantsPerPoll)
 	}
 	return t
 }
@@ -114,7 +121,8 @@ func (b *Backend) releaseInTurn(ctx context.Context, lease locker.Lease) error {
 		last.longestHold = max(last.longestHold, hold)
 	}
 	owesPause := last.cutShort > 0
-	if owesPause {
+	maySkipPause := b.isOver(last.turn) && last.hasGaps()
+	if owesPause || maySkipPause {
 		last.demanded = b.hasWaiter(ctx, lease.Key, last.turn)
 	}
 	// A Client starts its next Acquire while the Release is still running.

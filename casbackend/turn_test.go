@@ -132,6 +132,19 @@ func TestRetakerYieldsToWaiter(t *testing.T) {
 	}
 }
 
+func TestGapsDoNotStarveADistantWaiter(t *testing.T) {
+	for _, gap := range []time.Duration{5 * time.Millisecond, 30 * time.Millisecond} {
+		run(t, func(f fixture) {
+			defer retaker{1, 10 * time.Millisecond, time.Hour}.start(f, func(time.Duration, error) { time.Sleep(gap) })()
+			time.Sleep(time.Second)
+			waiter := f.open(&distant{Store: f.store, delay: 50 * time.Millisecond})
+			lease, err := f.acquireWithin(waiter, 3*waiter.turnLength())
+			f.want(err, nil)
+			f.want(waiter.Release(f.Context(), lease), nil)
+		})
+	}
+}
+
 // noNotices is the Store of a process that posts none, as in releases before aa30b7e.
 type noNotices struct{ Store }
 

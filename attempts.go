@@ -19,6 +19,7 @@ const (
 // than one that returns errors, because the first may only be slow or paused.
 type attempts struct {
 	short, long time.Duration // limits for one attempt
+	waits       bool          // the caller has set a wait
 
 	retryUntil time.Time // no attempt follows a prompt failure after this
 	deadline   time.Time // every attempt has ended by then
@@ -36,25 +37,29 @@ func (s *settings) newAttempts(wait, validFor time.Duration) attempts {
 	return attempts{
 		short:      short,
 		long:       max(short, min(s.ttl, defaultStallTimeout)*2/3), // a repeat still finds a lease whose reply was lost
+		waits:      wait > s.releaseTimeout,
 		retryUntil: now.Add(retryFor),
 		deadline:   now.Add(max(retryFor, min(s.stallTimeout, validFor))),
 	}
 }
 
 // begin returns the limit for the next attempt. If short ones keep timing out, the cause is probably
-// the server, and more of them would only add load. In case it is the network, a long attempt leaves
-// time for two short ones.
+// the server, and more of them would only add load. In case it is the network, a wait still ends with
+// two short ones.
 func (a *attempts) begin(ctx context.Context) time.Duration {
 	a.sent = time.Now()
 	left := a.deadline.Sub(a.sent)
-	limit := min(a.short, left)
+	short := min(a.short, left)
 	if a.timeouts < attemptsPerTimeout-1 {
-		return limit
+		return short
 	}
 	if end, ok := ctx.Deadline(); ok {
 		left = min(left, end.Sub(a.sent))
 	}
-	return max(limit, min(a.long, left-2*a.short))
+	if a.waits {
+		left -= 2 * a.short
+	}
+	return max(short, min(a.long, left))
 }
 
 // retryAfter records that the attempt has failed, and reports whether another may follow after delay.

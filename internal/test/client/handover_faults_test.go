@@ -11,7 +11,7 @@ import (
 )
 
 func TestHandoverAndReleaseOnASlowServer(t *testing.T) {
-	for _, roundTrip := range seconds(2, 4, 7) {
+	for _, roundTrip := range seconds(2, 4, 9) {
 		bubble(t, func(t *testing.T) {
 			s := newSpy(t)
 			c := newClient(t, transferring{s}, locker.WithTTL(time.Minute))

@@ -59,7 +59,7 @@ type Backend struct {
 	hub    *notify.Hub
 	strays *backend.Finished // failed requests of which a copy may still be in flight
 
-	received backend.Received
+	received *backend.Received
 }
 
 // New returns a Backend on a client from redis.NewClient, redis.NewFailoverClient or
@@ -106,7 +106,7 @@ func newBackend(ctx context.Context, opts Options, connect func() (topology.Rout
 		return res.ID != id, res.Err
 	}
 	hub := notify.NewHub(c.gate, router, c.store.Channel(), isLost)
-	return &Backend{strays: new(backend.Finished), core: c, router: router, hub: hub}, nil
+	return &Backend{strays: new(backend.Finished), received: new(backend.Received), core: c, router: router, hub: hub}, nil
 }
 
 // do makes one call.

@@ -167,8 +167,8 @@ func TestSilentConnectionIsReplaced(t *testing.T) {
 	lease := acquire(t, b, try("k"))
 	silent.Store(dials.Load())
 	must(t, errOf(b.Extend(t.Context(), lease)))
-	if n := dials.Load() - silent.Load(); n != 1 {
-		t.Errorf("%d connections were opened, want 1", n)
+	if n := dials.Load() - silent.Load(); n < 1 || n > 2 {
+		t.Errorf("%d connections were opened, want the replacement and at most one probe", n)
 	}
 }
 

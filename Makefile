@@ -55,7 +55,7 @@ test-long: setup bin/kube-apiserver ## run the long tier of the root module
 	$(LONG_TEST) -tags locker_portable ./filebackend
 	$(LONG_TEST) -tags locker_portable -run TestMixedVersions/file ./internal/test/compat
 
-test-modules: setup bin/versitygw ## run the long tier of the nested modules
+test-modules: setup-long ## run the long tier of the nested modules
 	set -e; for module in s3backend lockerotel examples/recipes; do (cd $$module && $(LONG_TEST) ./...); done
 	CI=true go -C bench test ./...
 

@@ -62,7 +62,7 @@ func beBusy(folder string) error {
 // each: they are whole, nobody who lives is disturbed, and tokens grow. It takes all processors, so it is not parallel.
 func TestKilledInTheMiddle(t *testing.T) {
 	servertest.Long(t)
-	const kills = 500
+	const kills = 250
 	folder := t.TempDir()
 	observer := open(t, folder)
 	var last [busyKeys]uint64

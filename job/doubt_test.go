@@ -135,7 +135,7 @@ func routines() []routine {
 	}
 }
 
-// Each routine is played in two of the zones. The quick tier plays only its first days.
+// Each routine is played in two of the zones. Only the long tier plays more than its first days.
 func TestYearOfCorrectSchedulesIsSilent(t *testing.T) {
 	zones := [][]string{{"America/New_York", "Atlantic/Azores"}, {"Europe/Berlin", "UTC"}, {"America/Chicago", "Australia/Lord_Howe"}}
 	for i, r := range routines() {

@@ -253,7 +253,7 @@ func (r *request) awaitUndo(ctx context.Context) bool {
 // the cancellation of a wait can arrive late and hit another statement.
 const maxRepeats = 5
 
-// repeats returns how often an attempt is repeated at once after err. Outages are left to the caller.
+// repeats returns how often an attempt is repeated at once after err.
 func repeats(err error) int {
 	_, connecting := errors.AsType[pool.DialError](err)
 	switch {

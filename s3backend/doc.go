@@ -30,8 +30,8 @@
 // succeeds. A nonce in each body keeps ETags from repeating. The server reports whole seconds, so a
 // lock counts as held for one second plus [Options.ClockSkew] after its TTL, which is past the
 // holder's deadline. Each token exceeds the one in the object and is at least the server's time.
-// This assumes consistent reads and atomic conditional writes, and with [Options.Cleanup], atomic
-// conditional deletes. [New] detects a server that ignores the conditions of a write, but cannot
+// This assumes consistent reads and atomic conditional writes, and with [Options.Cleanup] or Forget,
+// atomic conditional deletes. [New] detects a server that ignores the conditions of a write, but cannot
 // prove atomicity. Nothing else may revoke a lock or delete its object. The servers' clocks must
 // agree within ClockSkew, and must not jump forward or go back behind a deleted token.
 //

@@ -15,7 +15,6 @@ import (
 
 	"github.com/locker/locker"
 	"github.com/locker/locker/conformance"
-	"github.com/locker/locker/internal/servertest"
 )
 
 // holdsFor names the server of a process that is a holder in one of the suite's checks.
@@ -33,7 +32,9 @@ func TestMain(m *testing.M) {
 }
 
 func TestConformance(t *testing.T) {
-	servertest.Long(t)
+	if testing.Short() {
+		t.Skip("the suite takes half a minute")
+	}
 	s := startServer(t)
 	conformance.Run(t, conformance.Harness{
 		TTL:       time.Second,

@@ -45,6 +45,7 @@ func child(state string) {
 }
 
 func TestKilledProgram(t *testing.T) {
+	Standard(t)
 	t.Parallel()
 	requireRedis(t)
 	states := []string{"redis/serving", "redis/paused", "redis/down"}

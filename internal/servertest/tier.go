@@ -13,6 +13,8 @@ import (
 //	short      go test -short               no servers
 //	standard   go test                      single servers
 //	long       LOCKER_TEST_LONG=1 go test   everything
+//
+// A conformance suite that is asked for with -run leaves out no check.
 
 // isShort is like [testing.Short], but also works in TestMain and in programs.
 func isShort() bool {
@@ -69,12 +71,12 @@ var longChecks = regexp.MustCompile("^(" + strings.Join([]string{
 
 // ByTier leaves the slow conformance checks to the long tier.
 func ByTier(t *testing.T) Rows {
-	return Rows{t, func(check string) bool { return IsLong() || !longChecks.MatchString(check) }}
+	return Rows{t, func(check string) bool { return IsLong() || IsNamed() || !longChecks.MatchString(check) }}
 }
 
-// Short leaves all but the matching checks to the long tier.
+// Short leaves all but the matching checks to the long tier. Released tests call it by this name.
 func Short(t *testing.T, checks string) Rows {
-	if IsLong() {
+	if IsLong() || IsNamed() {
 		return Rows{T: t}
 	}
 	return Rows{t, regexp.MustCompile(checks).MatchString}
@@ -84,7 +86,6 @@ func Short(t *testing.T, checks string) Rows {
 const Essentials = "^(token|exclusive)"
 
 // Variant limits a suite that repeats another one, with a different setting, to the matching checks.
-// It runs whole if it is asked for with -run.
 func Variant(t *testing.T, checks string) Rows {
 	if IsNamed() {
 		return Rows{T: t}

@@ -83,8 +83,10 @@ func TestMixedVersions(t *testing.T) {
 			}
 			for _, old := range released {
 				if old.format >= backend.since {
-					wg.Go(func() { run(old, current) })
-					wg.Go(func() { run(current, old) })
+					wg.Go(func() { // not both at once, or the members of a cluster get no processor in time
+						run(old, current)
+						run(current, old)
+					})
 				}
 			}
 			wg.Wait()

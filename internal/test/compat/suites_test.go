@@ -18,7 +18,7 @@ import (
 	"github.com/locker/locker/internal/servertest"
 )
 
-var allSuites = flag.Bool("servers", false, "makes TestReleasedSuites run all quick tests of the backends, and not only their examples")
+var allSuites = flag.Bool("servers", false, "makes TestReleasedSuites run the standard tier of the backends, and not only their examples")
 
 // A suite is a package whose released black-box tests run against the working tree.
 type suite struct {
@@ -119,7 +119,7 @@ type testResult struct {
 	output string
 }
 
-// runSuites runs the quick tests that match pattern. It returns the results by names such as
+// runSuites runs the tests of the standard tier that match pattern. It returns the results by names such as
 // "job.TestPeriod".
 func runSuites(t *testing.T, overlay, pattern string, packages []string) map[string]testResult {
 	t.Helper()

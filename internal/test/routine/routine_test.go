@@ -19,7 +19,7 @@ import (
 type backend struct {
 	name  string
 	start func(t *testing.T, useTLS bool) *deployment
-	quick bool // it also runs in the quick tier
+	quick bool // it also runs in the standard tier
 	noTLS bool
 }
 

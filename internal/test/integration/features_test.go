@@ -7,6 +7,7 @@ import (
 	"github.com/locker/locker"
 	_ "github.com/locker/locker/filebackend"
 	"github.com/locker/locker/internal/servertest"
+	_ "github.com/locker/locker/internal/servertest/redistest"
 	_ "github.com/locker/locker/membackend"
 	_ "github.com/locker/locker/sqlbackend/postgres"
 )

@@ -48,10 +48,13 @@ test-short: ## short tier: run the tests that need no server
 test: setup ## standard tier: also run those on single servers, with the race detector
 	$(TEST) ./...
 
-test-all: test-long test-modules torture test-containers ## long tier: run everything
+test-all: test test-long test-modules torture test-containers ## long tier: run everything
+
+# Only a package whose tests import servertest can have more to run than make test has.
+TIERED = $(shell go list -f '{{.ImportPath}} {{.TestImports}} {{.XTestImports}}' ./... | awk '/internal\/servertest/ { print $$1 }')
 
 test-long: setup bin/kube-apiserver ## run the long tier of the root module
-	$(LONG_TEST) ./...
+	$(LONG_TEST) $(or $(TIERED),./...)
 	$(LONG_TEST) -tags locker_portable ./filebackend
 	$(LONG_TEST) -tags locker_portable -run TestMixedVersions/file ./internal/test/compat
 

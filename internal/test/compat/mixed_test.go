@@ -69,6 +69,7 @@ var backends = []struct {
 // that the other set up.
 func TestMixedVersions(t *testing.T) {
 	servertest.Long(t)
+	watchSources(t)
 	current := currentPeer(t)
 	var released []version
 	for _, r := range releases {

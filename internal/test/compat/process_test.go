@@ -7,6 +7,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"runtime/debug"
 	"testing"
 	"time"
 
@@ -15,9 +16,6 @@ import (
 )
 
 const (
-	// peerEnv makes the test binary run as a peer of the current version.
-	peerEnv = "LOCKER_COMPAT_PEER"
-
 	currentName = "current"
 
 	// A call times out before a lock with longTTL expires or is renewed, so that neither can hide
@@ -27,25 +25,25 @@ const (
 	shortTTL    = 3 * time.Second
 )
 
-func TestMain(m *testing.M) {
-	if os.Getenv(peerEnv) != "" {
-		peer.Main()
-		return
-	}
-	m.Run()
-}
-
 // A version is a build of package peer.
 type version struct {
 	name, program string
 	format        int
 }
 
+// currentPeer compiles package peer with the test's build tags. The backends' own tests have run under
+// the race detector, which would make the hundreds of peers several times slower.
 func currentPeer(t *testing.T) version {
 	t.Helper()
-	self, err := os.Executable()
-	must(t, err)
-	return version{currentName, self, releases[len(releases)-1].format}
+	var tags string
+	info, _ := debug.ReadBuildInfo()
+	for _, setting := range info.Settings {
+		if setting.Key == "-tags" {
+			tags = setting.Value
+		}
+	}
+	program := build(t, repoRoot, "./internal/test/compat/peer/cmd", "-tags", tags)
+	return version{currentName, program, releases[len(releases)-1].format}
 }
 
 // buildPeer compiles today's package peer against the release.
@@ -82,7 +80,6 @@ type process struct {
 func (v version) start(t *testing.T, s store) *process {
 	t.Helper()
 	cmd := exec.CommandContext(t.Context(), v.program)
-	cmd.Env = append(os.Environ(), peerEnv+"=1", "GORACE=halt_on_error=1")
 	cmd.Stderr = t.Output()
 	in, err := cmd.StdinPipe()
 	must(t, err)

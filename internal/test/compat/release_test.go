@@ -81,7 +81,7 @@ func build(t *testing.T, dir, pkg string, flags ...string) string {
 // goCommand prepares a Go tool to run without the caller's workspace and build flags.
 func goCommand(t *testing.T, name string, args ...string) *exec.Cmd {
 	cmd := exec.CommandContext(t.Context(), name, args...)
-	cmd.Env = append(os.Environ(), "GOWORK=off", "GOFLAGS=-mod=readonly -buildvcs=false")
+	cmd.Env = append(os.Environ(), "GOWORK=off", "GOGC=400", "GOFLAGS=-mod=readonly -buildvcs=false")
 	return cmd
 }
 

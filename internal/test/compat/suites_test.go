@@ -128,8 +128,11 @@ func runSuites(t *testing.T, overlay, pattern string, packages []string) map[str
 		return results
 	}
 	args := []string{"test", "-C", repoRoot, "-json", "-vet=off", "-p=1", "-count=1", "-timeout=5m"}
+	if pattern == "." && !*allSuites { // these packages need no server
+		args = append(args, "-short")
+	}
 	cmd := goCommand(t, "go", slices.Concat(args, []string{"-overlay", overlay, "-run", pattern, "-skip", notBehavior}, packages)...)
-	cmd.Env = append(cmd.Env, "LOCKER_TEST_LONG=")
+	cmd.Env = append(cmd.Env, "LOCKER_TEST_LONG=", "GOGC=100")
 	cmd.Stderr = t.Output()
 	out, _ := cmd.Output() // the events say what failed
 	running, other := make(map[string]bool), new(strings.Builder)

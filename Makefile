@@ -38,12 +38,12 @@ setup: bin/etcd ## install what the tests need (Debian, Ubuntu; elsewhere it say
 
 setup-long: setup bin/kube-apiserver bin/versitygw ## also build the servers that only the long tests need
 
-# CI=true gives the conformance suite the wider time limits that the race detector needs.
-TEST := CI=true go test -race -shuffle=on -p 1 -parallel 4
+# CI=true gives the conformance suite the wider time limits that the race detector needs. make check vets.
+TEST := CI=true go test -vet=off -race -shuffle=on -p 1 -parallel 4
 LONG_TEST := LOCKER_TEST_LONG=1 PATH="$(CURDIR)/bin:$$PATH" $(TEST) -timeout 20m
 
 test-short: ## short tier: run the tests that need no server
-	CI=true go test -short -parallel 4 ./...
+	CI=true go test -vet=off -short -parallel 4 ./...
 
 test: setup ## standard tier: also run those on single servers, with the race detector
 	$(TEST) ./...

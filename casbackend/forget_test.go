@@ -5,9 +5,11 @@ import (
 	"testing"
 
 	"github.com/locker/locker"
+	"github.com/locker/locker/internal/servertest"
 )
 
 func TestForget(t *testing.T) {
+	servertest.Long(t)
 	runCoarse(t, func(f fixture) {
 		lease := f.acquire(f.b, "k")
 		f.want(f.rival.Forget(f.Context(), "k"), locker.ErrHeld)

@@ -39,6 +39,7 @@ func TestBreakBeforeWatchesStart(t *testing.T) {
 }
 
 func TestIdleWaitersNeitherWriteNorScan(t *testing.T) {
+	servertest.Long(t)
 	t.Parallel()
 	f := shared(t)
 	var on atomic.Bool

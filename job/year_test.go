@@ -53,6 +53,7 @@ func TestYearOfSchedules(t *testing.T) {
 
 // Without the recipes' settings, the same simulation loses periods.
 func TestYearFindsLostPeriods(t *testing.T) {
+	servertest.Long(t)
 	berlin := zone(t, "Europe/Berlin")
 	for _, s := range []schedule{
 		{"no offset at midnight", at(0, 0), 0, job.Job{Every: day, Location: berlin}},

@@ -107,6 +107,7 @@ func TestLocksShareHeartbeats(t *testing.T) {
 }
 
 func TestManyTTLs(t *testing.T) {
+	servertest.Long(t)
 	t.Parallel()
 	admin := direct(t, shared(t))
 	for _, c := range []struct {

@@ -57,7 +57,7 @@ func TestCallsEndWithTheirCtx(t *testing.T) {
 }
 
 func TestOpenEndsWithItsCtx(t *testing.T) {
-	servertest.Standard(t)
+	servertest.Long(t)
 	t.Parallel()
 	silent := fake(t, func(conn net.Conn) { _, _ = conn.Read(make([]byte, 1)); <-t.Context().Done() })
 	for range 20 {

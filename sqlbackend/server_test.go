@@ -18,6 +18,7 @@ func wantOutage(t *testing.T, err error) {
 }
 
 func TestMySQLSettings(t *testing.T) {
+	servertest.Long(t)
 	each(t, mysqlServers, func(t *testing.T, d database) {
 		t.Run("DemotedPrimary", d.testDemotedPrimary)
 		t.Run("SessionState", d.testSessionState)

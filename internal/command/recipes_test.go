@@ -94,7 +94,7 @@ func TestImportRecipeWithoutItsOutput(t *testing.T) {
 }
 
 func TestRecipesStopAHungJob(t *testing.T) {
-	servertest.Standard(t)
+	servertest.Long(t)
 	t.Parallel()
 	for _, line := range schedulerRecipes(t) {
 		j := newRecorded(t)

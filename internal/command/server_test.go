@@ -50,6 +50,9 @@ func TestEveryBackend(t *testing.T) {
 	t.Parallel()
 	for scheme, server := range backends {
 		t.Run(scheme, func(t *testing.T) {
+			if scheme != "file" && scheme != "redis" {
+				servertest.Long(t)
+			}
 			t.Parallel()
 			url := server(t)
 			for name, test := range map[string]func(backend){

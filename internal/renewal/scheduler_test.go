@@ -12,6 +12,7 @@ import (
 
 	"github.com/locker/locker/internal/faketime"
 	"github.com/locker/locker/internal/renewal"
+	"github.com/locker/locker/internal/servertest"
 )
 
 const (
@@ -265,6 +266,7 @@ func TestHungLeasesLeaveOthersAlone(t *testing.T) {
 
 // Jitter makes the result vary, so the target applies to the median of three rounds.
 func TestOverloadKeepsWhatTheServerCanRenew(t *testing.T) {
+	servertest.Long(t)
 	const perSecond = 250
 	const sustainable = perSecond * int(ttl/time.Second)
 	round := func(t *testing.T, batch, limit int) (kept int) {

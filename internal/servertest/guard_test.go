@@ -45,7 +45,7 @@ func child(state string) {
 }
 
 func TestKilledProgram(t *testing.T) {
-	Standard(t)
+	Long(t)
 	t.Parallel()
 	requireRedis(t)
 	states := []string{"redis/serving", "redis/paused", "redis/down"}

@@ -26,6 +26,7 @@ func psql(t *testing.T, s *Server, sql string) string {
 }
 
 func TestPostgresFaults(t *testing.T) {
+	Long(t)
 	t.Parallel()
 	for _, c := range []struct {
 		name  string
@@ -140,6 +141,7 @@ func TestPostgresSocket(t *testing.T) {
 }
 
 func TestPgBouncer(t *testing.T) {
+	Long(t)
 	t.Parallel()
 	server := Postgres(t, PostgresOptions{Private: true})
 	for _, mode := range []string{"session", "transaction", "statement"} {

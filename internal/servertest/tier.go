@@ -63,10 +63,11 @@ func (r Rows) Run(name string, test func(Rows)) bool {
 // longChecks take many TTLs, need the server to themselves, or keep the processors busy.
 var longChecks = regexp.MustCompile("^(" + strings.Join([]string{
 	"disturbed-.*", "interleaved-.*", "load-.*", ".*-is-honored", ".*-under-faults", ".*linearizable",
-	"conservative-deadline", "dead-waiters", "errors-are-not-answers", "extend-batch", "healthy-after-loss",
-	"heartbeat-holds", "keys-are-independent", "late-by-a-moment", "long-leases", "no-leftovers",
-	"nothing-piles-up", "one-remote-waiter", "readers-waiting-writer", "shared-timer", "small-pool",
-	"token-survives-crash", "wait-bound-race", "waited-grant",
+	"belief-windows", "conservative-deadline", "dead-waiters", "errors-are-not-answers", "extend-batch",
+	"healthy-after-loss", "heartbeat-holds", "keys-are-independent", "late-by-a-moment",
+	"locks-are-not-forgotten", "long-leases", "no-leftovers", "nothing-piles-up", "one-remote-waiter",
+	"readers-waiting-writer", "server-starts-timer", "shared-timer", "small-pool", "token-survives-crash",
+	"ttl-per-call", "wait-bound-race", "wait-ends-in-outage", "waited-grant",
 }, "|") + ")$")
 
 // ByTier leaves the slow conformance checks to the long tier.

@@ -14,6 +14,7 @@ import (
 	"github.com/locker/locker"
 	"github.com/locker/locker/conformance/internal/checks"
 	"github.com/locker/locker/internal/faketime"
+	"github.com/locker/locker/internal/servertest"
 )
 
 // A harness that is slow to resume its server makes the short pause a long one, which no lock survives.
@@ -169,6 +170,7 @@ func (f failsToRenew) Extend(ctx context.Context, lease locker.Lease) (locker.Le
 // A backend on a leaderless cluster returns from Release when a majority has replied. No other
 // backend has a reason to mention the key afterwards.
 func TestOnlyALeaderlessClusterMayReleaseAMomentLater(t *testing.T) {
+	servertest.Long(t)
 	t.Setenv("CI", "true") // a slack of 500 ms
 	noFault := func(context.Context) error { return nil }
 	member := checks.Server{Pause: noFault, Resume: noFault, Kill: noFault, Start: noFault}

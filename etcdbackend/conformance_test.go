@@ -42,5 +42,5 @@ func TestEtcdConformance(t *testing.T) {
 // This test is not parallel: three members and their clients keep two cores busy.
 func TestEtcdClusterConformance(t *testing.T) {
 	servertest.Long(t)
-	conformance.Run(t, etcdtest.ClusterHarness(t, servertest.EtcdThree(t)))
+	conformance.Run(servertest.Topology(t), etcdtest.ClusterHarness(t, servertest.EtcdThree(t)))
 }

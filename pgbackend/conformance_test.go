@@ -54,5 +54,5 @@ func TestConformanceBehindPooler(t *testing.T) {
 	pooler := servertest.PgBouncer(t, server, "session", "default_pool_size = 400", "max_client_conn = 1000")
 	h := pgtest.HarnessAt(t, server, pooler.URL, "")
 	h.Server = conformance.Server{Pause: server.Pause, Resume: server.Resume}
-	conformance.Run(t, h)
+	conformance.Run(servertest.Topology(t), h)
 }

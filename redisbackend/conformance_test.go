@@ -52,11 +52,11 @@ func TestRedlockConformance(t *testing.T) {
 func TestSentinelConformance(t *testing.T) {
 	servertest.Long(t)
 	t.Parallel()
-	conformance.Run(t, redistest.SentinelHarness(t, servertest.Sentinel(t, servertest.SentinelOptions{})))
+	conformance.Run(servertest.Topology(t), redistest.SentinelHarness(t, servertest.Sentinel(t, servertest.SentinelOptions{})))
 }
 
 func TestClusterConformance(t *testing.T) {
 	servertest.Long(t)
 	t.Parallel()
-	conformance.Run(t, redistest.ClusterHarness(t, servertest.Cluster(t, servertest.ClusterOptions{})))
+	conformance.Run(servertest.Topology(t), redistest.ClusterHarness(t, servertest.Cluster(t, servertest.ClusterOptions{})))
 }

@@ -83,6 +83,17 @@ func Short(t *testing.T, checks string) Rows {
 	return Rows{t, regexp.MustCompile(checks).MatchString}
 }
 
+// routedChecks are the slow checks whose result depends on how requests reach the servers.
+var routedChecks = regexp.MustCompile(`^(load-.*|.*-under-faults|linearizable|extend-batch|no-leftovers|token-survives-crash)$`)
+
+// Topology is for a backend whose whole suite also runs on a single server. It leaves out the slow
+// checks that would repeat the same lease logic.
+func Topology(t *testing.T) Rows {
+	return Rows{t, func(check string) bool {
+		return IsNamed() || !longChecks.MatchString(check) || routedChecks.MatchString(check)
+	}}
+}
+
 // Essentials matches the checks of tokens and exclusion.
 const Essentials = "^(token|exclusive)"
 

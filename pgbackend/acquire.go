@@ -169,7 +169,7 @@ func (b *Backend) obtain(ctx context.Context, r *request) error {
 	failures := 0         // since the server last gave a normal reply
 	healthy := time.Now() // when that was
 	var stale pool.StaleSessions
-	var quiet silence
+	quiet := silence{since: time.Now()} // the first attempt may use up the patience by itself
 	for {
 		err := attempt(ctx, r)
 		if err == nil || ctx.Err() != nil {
@@ -218,9 +218,8 @@ func (b *Backend) obtain(ctx context.Context, r *request) error {
 	}
 }
 
-// pausePatience is how long attempts are repeated after the first of them has timed out. With their own
-// time limits, that outlasts a pause of nine seconds.
-const pausePatience = 7 * time.Second
+// pausePatience is how long attempts that time out are repeated. It outlasts a pause of nine seconds.
+const pausePatience = 10 * time.Second
 
 // silence is a run of attempts that have timed out.
 type silence struct{ since time.Time }

@@ -3,7 +3,7 @@ module github.com/locker/locker/lockerotel
 go 1.26.0
 
 require (
-	github.com/locker/locker v0.0.0-20261229010631-2b177149fd53
+	github.com/locker/locker v0.0.0-20261229024904-324b8421ddfb
 	go.opentelemetry.io/otel v1.48.0
 	go.opentelemetry.io/otel/metric v1.48.0
 	go.opentelemetry.io/otel/sdk v1.48.0

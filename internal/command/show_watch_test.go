@@ -3,6 +3,7 @@
 package command
 
 import (
+	"context"
 	"crypto/rand"
 	"strings"
 	"syscall"
@@ -34,6 +35,34 @@ func TestWatchRenewal(t *testing.T) {
 			}
 		})
 	}
+}
+
+// skewedBackend adds an allowance for clock skew to the time that remains, up to the TTL.
+type skewedBackend struct {
+	*membackend.Backend
+	allowance, ttl time.Duration
+}
+
+func (b skewedBackend) Inspect(ctx context.Context, key string) (locker.Holding, error) {
+	h, err := b.Backend.Inspect(ctx, key)
+	if h.Remaining > 0 {
+		h.Remaining = min(h.Remaining+b.allowance, b.ttl)
+	}
+	return h, err
+}
+
+func TestClockSkewIsNoRenewal(t *testing.T) {
+	faketime.Test(t, func(t *testing.T) {
+		b := skewedBackend{Backend: membackend.New(), allowance: 2 * expirySlack, ttl: 20 * time.Second}
+		defer b.Close()
+		_, err := b.Acquire(t.Context(), locker.Request{Key: "k", ID: rand.Text(), TTL: b.ttl})
+		servertest.Must(t, err)
+		h, err := inspect(t.Context(), b, "k")
+		servertest.Must(t, err)
+		if got, err := watchRenewal(t.Context(), b, h, time.Minute); !strings.HasPrefix(got, "no: the lock expired") {
+			t.Errorf("got %q, %v for a dead holder", got, err)
+		}
+	})
 }
 
 func TestWatchOnServers(t *testing.T) {

@@ -38,7 +38,7 @@ func playOutages(t *testing.T, b backend) {
 	d := b.start(t, false)
 	d.openRival(t)
 	var networks []*network
-	row := outagetest.Row{Root: "../../..", Name: outageRows[b.name], Slack: 10 * time.Second}
+	row := outagetest.Row{Root: "../../..", Name: outageRows[b.name], Slack: 5 * time.Second}
 	row.Verify(t, func() outagetest.Subject {
 		s := newScene(t, subject{deployment: d})
 		networks = append(networks, s.net)

@@ -12,6 +12,20 @@ import (
 	"github.com/locker/locker/pgbackend/internal/session"
 )
 
+func newPool(t *testing.T, config *pgx.ConnConfig) *Pool {
+	t.Helper()
+	sequence, err := query.ParseSequence("public.tokens")
+	servertest.Must(t, err)
+	p := New(Config{
+		Dialer:   &session.Dialer{Config: config, Sequence: sequence},
+		Records:  1,
+		Notified: func(string) {},
+		Ended:    func(*Member) {},
+	})
+	t.Cleanup(p.Close)
+	return p
+}
+
 // expireIdle shortens the idle limits, and waits until every session has left the pool.
 func expireIdle(t *testing.T, p *Pool) {
 	t.Helper()
@@ -48,10 +62,7 @@ func TestLastSessionsOutliveTheirTimers(t *testing.T) {
 	exec("CREATE ROLE app")
 	config := admin.Config()
 	config.User = "app"
-	sequence, err := query.ParseSequence("public.tokens")
-	servertest.Must(t, err)
-	p := New(Config{Dialer: &session.Dialer{Config: config, Sequence: sequence}, Records: 1, Ended: func(*Member) {}})
-	defer p.Close()
+	p := newPool(t, config)
 
 	for _, login := range []string{"LOGIN", "NOLOGIN", "NOLOGIN", "LOGIN"} {
 		exec("ALTER ROLE app " + login)
@@ -65,4 +76,20 @@ func TestLastSessionsOutliveTheirTimers(t *testing.T) {
 	}
 	p.Close()
 	awaitSessions(0, "%")
+}
+
+func TestNoSpareBehindPooler(t *testing.T) {
+	server := servertest.Postgres(t, servertest.PostgresOptions{Private: true})
+	config, err := pgx.ParseConfig(servertest.PgBouncer(t, server, "session").URL)
+	servertest.Must(t, err)
+	p := newPool(t, config)
+	_, err = p.Query(t.Context(), query.PID)
+	servertest.Must(t, err)
+	_, err = p.Exec(t.Context(), query.PID)
+	servertest.Must(t, err)
+	expireIdle(t, p)
+	if spare := p.takeSpare(); spare != nil {
+		spare.Close()
+		t.Error("an idle pool keeps one of the pooler's sessions")
+	}
 }

@@ -46,7 +46,7 @@ func TestClientConformance(t *testing.T) {
 func TestRedlockConformance(t *testing.T) {
 	servertest.Long(t)
 	t.Parallel()
-	conformance.Run(t, redistest.RedlockHarness(t, servertest.RedisServers(t, 5)))
+	conformance.Run(servertest.ByTier(t), redistest.RedlockHarness(t, servertest.RedisServers(t, 5)))
 }
 
 func TestSentinelConformance(t *testing.T) {

@@ -3,6 +3,7 @@ package servertest
 import (
 	"flag"
 	"os"
+	"path"
 	"regexp"
 	"strings"
 	"testing"
@@ -60,6 +61,17 @@ func (r Rows) Run(name string, test func(Rows)) bool {
 	return r.T.Run(name, func(t *testing.T) { test(Rows{T: t}) })
 }
 
+// Skip skips a check, but fails outageCheck, which the suite skips only if a backend hides an outage.
+func (r Rows) Skip(args ...any) {
+	r.Helper()
+	if path.Base(r.Name()) == outageCheck {
+		r.Fatal(args...)
+	}
+	r.T.Skip(args...)
+}
+
+const outageCheck = "wait-ends-in-outage"
+
 // longChecks take many TTLs, need the server to themselves, or keep the processors busy.
 var longChecks = regexp.MustCompile("^(" + strings.Join([]string{
 	"disturbed-.*", "interleaved-.*", "load-.*", ".*-is-honored", ".*-under-faults", ".*linearizable",
@@ -67,7 +79,7 @@ var longChecks = regexp.MustCompile("^(" + strings.Join([]string{
 	"healthy-after-loss", "heartbeat-holds", "keys-are-independent", "late-by-a-moment",
 	"locks-are-not-forgotten", "long-leases", "no-leftovers", "nothing-piles-up", "one-remote-waiter",
 	"readers-waiting-writer", "server-starts-timer", "shared-timer", "small-pool", "token-survives-crash",
-	"ttl-per-call", "wait-bound-race", "wait-ends-in-outage", "waited-grant",
+	"ttl-per-call", "wait-bound-race", "waited-grant", outageCheck,
 }, "|") + ")$")
 
 // ByTier leaves the slow conformance checks to the long tier.

@@ -150,9 +150,8 @@ func TestSlots(t *testing.T) {
 }
 
 // A hung primary delays only its own locks.
-func TestClusterHungServer(t *testing.T) {
-	servertest.Long(t)
-	// Not parallel: the conformance suites would delay the calls that this test times.
+func testClusterHungServer(t *testing.T) {
+	t.Parallel()
 	cluster := servertest.Cluster(t, servertest.ClusterOptions{})
 	l := open(t, cluster.URL)
 	leases := make(map[int][]locker.Lease)

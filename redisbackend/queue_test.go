@@ -292,9 +292,8 @@ func TestLostWakeUp(t *testing.T) {
 }
 
 // A waiter that misses its wake-ups may be overtaken, but does not starve.
-func TestLostWakeUpsAmongNewcomers(t *testing.T) {
-	servertest.Long(t)
-	// Not parallel: the conformance suites would delay the calls that this test times.
+func testLostWakeUpsAmongNewcomers(t *testing.T) {
+	t.Parallel()
 	server := start(t)
 	holder, waiter := open(t, server.URL), deaf(t, server)
 	held := acquire(t, holder, request("k"))

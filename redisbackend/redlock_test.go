@@ -113,9 +113,8 @@ func TestRedlockOfClients(t *testing.T) {
 }
 
 // New servers may have lost data, so they start in quarantine.
-func TestRedlockQuarantine(t *testing.T) {
-	servertest.Long(t)
-	// Not parallel: the conformance suites would delay the calls that this test times.
+func testRedlockQuarantine(t *testing.T) {
+	t.Parallel()
 	const ttl = 3600 * time.Millisecond // and a tenth more is less than the quarantine
 	group := servertest.RedisServers(t, 3)
 	opening := time.Now() // the quarantine starts during Open

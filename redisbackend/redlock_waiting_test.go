@@ -25,9 +25,8 @@ func (c unsubscribed) Write(p []byte) (int, error) {
 }
 
 // One server's messages suffice to wake waiters, and a release does not wake all of them.
-func TestRedlockWakeUps(t *testing.T) {
-	servertest.Long(t)
-	// Not parallel: the conformance suites would delay the calls that this test times.
+func testRedlockWakeUps(t *testing.T) {
+	t.Parallel()
 	group := servertest.RedisServers(t, 3)
 	l := redlock(t, group, "durable=true")
 	dial := func(ctx context.Context, network, addr string) (net.Conn, error) {

@@ -216,8 +216,8 @@ func TestSentinelsVanish(t *testing.T) {
 }
 
 // Waiters survive a failover, and the new primary wakes them.
-func TestSentinelFailoverWithWaiters(t *testing.T) { // alone: Sentinels need the processor to agree
-	servertest.Long(t)
+func testSentinelFailoverWithWaiters(t *testing.T) {
+	t.Parallel()
 	group := servertest.Sentinel(t, servertest.SentinelOptions{})
 	lockers := map[string]*redisbackend.Backend{"of a URL": open(t, group.URL), "handed in": handedIn(t, group, redisbackend.Options{})}
 	for name, l := range lockers {

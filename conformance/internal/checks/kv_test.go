@@ -162,6 +162,7 @@ func TestLostRenewalIsCaughtWithoutInspector(t *testing.T) {
 
 func TestCorrectStorePasses(t *testing.T) {
 	servertest.Long(t)
+	t.Parallel()
 	h := kvHarness(t, correctStore)
 	h.StrictLoad = true
 	Run(t, h)

@@ -42,26 +42,31 @@ func TestCommand(t *testing.T) {
 		programs[r] = build(t, r.source(t), "./cmd/locker", "-tags", r.tags)
 	}
 	current := build(t, repoRoot, "./cmd/locker")
-	w := newWorld(t)
+	invocations := append(fixedInvocations(), generateInvocations(*seed, 250)...)
+
+	// An invocation needs its servers to itself, so each half has its own.
+	var first, second []change
+	middle := len(invocations) / 2
+	t.Run("halves", func(t *testing.T) {
+		t.Run("first", func(t *testing.T) {
+			t.Parallel()
+			first = newWorld(t).compare(programs, current, invocations[:middle])
+		})
+		t.Run("second", func(t *testing.T) {
+			t.Parallel()
+			second = newWorld(t).compare(programs, current, invocations[middle:])
+		})
+	})
+
 	used := make(map[string]int)
-	for _, in := range append(fixedInvocations(), generateInvocations(*seed, 250)...) {
-		outcomes := make(map[*release]outcome)
-		for _, r := range releases {
-			outcomes[r] = w.run(programs[r], in)
+	for _, c := range slices.Concat(first, second) {
+		i := slices.IndexFunc(intended, func(rule rule) bool { return rule.covers(c) })
+		if i < 0 {
+			t.Errorf("%v\ndiffers from %s in %s\nstderr then: %q\nstderr now:  %q",
+				c.in, c.release, strings.Join(c.differences(), ", "), c.before.stderr, c.now.stderr)
+			continue
 		}
-		now := w.run(current, in)
-		for _, r := range releases {
-			c := change{in: in, release: r, before: outcomes[r], now: now, all: outcomes}
-			if differences := c.differences(); len(differences) > 0 {
-				i := slices.IndexFunc(intended, func(rule rule) bool { return rule.covers(c) })
-				if i < 0 {
-					t.Errorf("%v\ndiffers from %s in %s\nstderr then: %q\nstderr now:  %q",
-						in, r, strings.Join(differences, ", "), c.before.stderr, now.stderr)
-					continue
-				}
-				used[intended[i].reason]++
-			}
-		}
+		used[intended[i].reason]++
 	}
 	for _, rule := range intended {
 		t.Logf("%3d: %s", used[rule.reason], rule.reason)
@@ -180,6 +185,24 @@ func (w *world) hold() {
 			}
 		}
 	}
+}
+
+// compare runs each invocation with every program, and returns the changes that have differences.
+func (w *world) compare(released map[*release]string, current string, invocations []invocation) (changes []change) {
+	for _, in := range invocations {
+		outcomes := make(map[*release]outcome)
+		for _, r := range releases {
+			outcomes[r] = w.run(released[r], in)
+		}
+		now := w.run(current, in)
+		for _, r := range releases {
+			c := change{in: in, release: r, before: outcomes[r], now: now, all: outcomes}
+			if len(c.differences()) > 0 {
+				changes = append(changes, c)
+			}
+		}
+	}
+	return changes
 }
 
 func (w *world) run(program string, in invocation) outcome {

@@ -8,13 +8,15 @@
 NESTED := bench containers examples/recipes lockerotel s3backend
 # Code in nested modules is linted from this commit on.
 RELEASE := 2eec176
-# Without optimization and debug information, large servers and other platforms compile sooner.
-UNOPTIMIZED := -gcflags='all=-N -l -dwarf=false'
+# Without inlining and debug information, large servers compile sooner.
+QUICK_BUILD := -gcflags='all=-l -dwarf=false' -ldflags='-s -w'
 
 # What a test may not skip (see internal/servertest).
 export LOCKER_TEST_REQUIRE ?= redis,etcd,postgres,mariadb,kubernetes,s3
 # By default, every test process sleeps for a second before it exits.
 export GORACE ?= atexit_sleep_ms=0
+# Each build setting compiles the dependencies again. So programs are built without cgo, as the command is.
+images torture bin/golangci-lint bin/vet: export CGO_ENABLED := 0
 
 help: ## show this list
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "make %-17s%s\n", $$1, $$2 }' $(MAKEFILE_LIST)
@@ -52,25 +54,33 @@ test-all: test test-long test-modules torture test-containers ## long tier: run 
 
 # Only a package whose tests import servertest can have more to run than make test has.
 TIERED = $(shell go list -f '{{.ImportPath}} {{.TestImports}} {{.XTestImports}}' ./... | awk '/internal\/servertest/ { print $$1 }')
+# Tests on a fake clock use one processor and do not mind delays, so these packages run two at a time.
+FAKE_CLOCK := job conformance/internal/mutation internal/test/client
 
 test-long: setup bin/kube-apiserver ## run the long tier of the root module
-	$(LONG_TEST) $(or $(TIERED),./...)
+	$(LONG_TEST) $(or $(filter-out $(addprefix %/locker/,$(FAKE_CLOCK)),$(TIERED)),./...)
+	$(LONG_TEST) -p 2 $(addprefix ./,$(FAKE_CLOCK))
 	$(LONG_TEST) -tags locker_portable ./filebackend
 	$(LONG_TEST) -tags locker_portable -run TestMixedVersions/file ./internal/test/compat
 
 test-modules: setup-long ## run the long tier of the nested modules
 	set -e; for module in s3backend lockerotel examples/recipes; do (cd $$module && $(LONG_TEST) ./...); done
-	CI=true go -C bench test ./...
+	CI=true CGO_ENABLED=0 go -C bench test -vet=off ./...
 
-check: bin/golangci-lint ## vet and lint every module, and check formatting and go.mod
+# With -race, the linters and the tests share their compiled packages.
+LINT := GOFLAGS="$$(go env GOFLAGS) -race" $(CURDIR)/bin/golangci-lint run
+# Go 1.26's own vet has neither of these two analyzers.
+CROSS_VET := bin/vet -scannererr=false -sqlrowserr=false
+
+check: bin/golangci-lint bin/vet ## vet and lint every module, and check formatting and go.mod
 	bin/golangci-lint fmt --diff
-	bin/golangci-lint run ./...
-	set -e; for module in . $(NESTED); do go -C $$module vet ./...; done
+	$(LINT) ./...
+	set -e; for module in . $(NESTED); do go -C $$module vet -race ./...; done
 	set -e; for module in . $(filter-out s3backend,$(NESTED)); do go -C $$module mod tidy -diff; done
 	s3backend/tidy.sh -diff
-	GOOS=darwin GOARCH=arm64 go vet $(UNOPTIMIZED) ./...
-	GOOS=windows GOARCH=amd64 go vet $(UNOPTIMIZED) ./...
-	set -e; for module in $(NESTED); do (cd $$module && $(CURDIR)/bin/golangci-lint run --new-from-rev $(RELEASE) ./...); done
+	GOOS=darwin GOARCH=arm64 $(CROSS_VET) ./...
+	GOOS=windows GOARCH=amd64 $(CROSS_VET) ./...
+	set -e; for module in $(NESTED); do (cd $$module && $(LINT) --new-from-rev $(RELEASE) ./...); done
 
 images: mmdebstrap ## build server images instead of pulling them (Debian, Ubuntu): all, or IMAGES="redis:7.0 …"
 	go -C containers run . images $(IMAGES)
@@ -85,8 +95,8 @@ mmdebstrap:
 
 test-containers: ## run the tests in containers, on the images that LOCKER_TEST_{REDIS,ETCD,POSTGRES}_IMAGE name, or the defaults
 	@docker version --format 'Docker {{.Server.Version}}'
-	go -C containers run . images usual || $(MAKE) images IMAGES=usual
-	CI=true LOCKER_TEST_REQUIRE=containers go -C containers test -race -shuffle=on -count=1 -timeout 30m .
+	CGO_ENABLED=0 go -C containers run . images usual || $(MAKE) images IMAGES=usual
+	CI=true LOCKER_TEST_REQUIRE=containers go -C containers test -vet=off -race -shuffle=on -count=1 -timeout 30m .
 
 test-matrix: mmdebstrap ## run them on every available version, and write docs/tested-versions.md; or on VERSIONS="redis:8 …"
 	go -C containers run . matrix $(VERSIONS)
@@ -112,13 +122,17 @@ bin/etcd: tools/etcd/go.mod tools/etcd/go.sum
 	@touch $@
 
 bin/kube-apiserver: tools/kube-apiserver/go.mod tools/kube-apiserver/go.sum
-	CGO_ENABLED=0 go build -C $(<D) $(UNOPTIMIZED) -ldflags='-s -w' -o $(CURDIR)/$@ k8s.io/kubernetes/cmd/kube-apiserver
+	CGO_ENABLED=0 go build -C $(<D) $(QUICK_BUILD) -o $(CURDIR)/$@ k8s.io/kubernetes/cmd/kube-apiserver
 	@touch $@
 
 bin/versitygw: tools/versitygw/go.mod tools/versitygw/go.sum
-	CGO_ENABLED=0 go build -C $(<D) $(UNOPTIMIZED) -ldflags='-s -w' -o $(CURDIR)/$@ github.com/versity/versitygw/cmd/versitygw
+	CGO_ENABLED=0 go build -C $(<D) $(QUICK_BUILD) -o $(CURDIR)/$@ github.com/versity/versitygw/cmd/versitygw
 	@touch $@
 
 bin/golangci-lint: tools/go.mod tools/go.sum
 	GOBIN=$(CURDIR)/bin go install -C tools tool
+	@touch $@
+
+bin/vet: tools/go.mod tools/go.sum tools/vet/main.go
+	go build -C tools -o $(CURDIR)/$@ ./vet
 	@touch $@

@@ -35,11 +35,10 @@ func TestTorture(t *testing.T) {
 	}
 	program := filepath.Join(dir, "torture")
 	for _, args := range [][]string{
-		{"go", "build", "-race", "-overlay", filepath.Join(dir, "overlay.json"), "-o", program, "github.com/locker/locker/torture"},
+		{"go", "build", "-race", "-buildvcs=false", "-overlay", filepath.Join(dir, "overlay.json"), "-o", program, "github.com/locker/locker/torture"},
 		{program, "-backend", "s3", "-time", tortureTime.String()},
 	} {
 		cmd := exec.CommandContext(t.Context(), args[0], args[1:]...)
-		cmd.Env = append(os.Environ(), "GOFLAGS=-buildvcs=false")
 		cmd.Stdout, cmd.Stderr = t.Output(), t.Output()
 		if err := cmd.Run(); err != nil {
 			t.Fatalf("%s: %v", cmd, err)

@@ -10,6 +10,7 @@ import (
 	"os/exec"
 	"path/filepath"
 	"slices"
+	"strings"
 	"testing"
 
 	"github.com/locker/locker/internal/servertest"
@@ -78,10 +79,17 @@ func build(t *testing.T, dir, pkg string, flags ...string) string {
 	return program
 }
 
-// goCommand prepares a Go tool to run without the caller's workspace and build flags.
+// goCommand prepares a Go tool to run without the caller's workspace and build flags. It keeps -gcflags
+// and uses no cgo, so that it finds the packages that were compiled for the command's tests.
 func goCommand(t *testing.T, name string, args ...string) *exec.Cmd {
+	flags := "-mod=readonly -buildvcs=false"
+	for flag := range strings.FieldsSeq(os.Getenv("GOFLAGS")) {
+		if strings.HasPrefix(flag, "-gcflags=") {
+			flags += " " + flag
+		}
+	}
 	cmd := exec.CommandContext(t.Context(), name, args...)
-	cmd.Env = append(os.Environ(), "GOWORK=off", "GOGC=400", "GOFLAGS=-mod=readonly -buildvcs=false")
+	cmd.Env = append(os.Environ(), "GOWORK=off", "GOGC=400", "CGO_ENABLED=0", "GOFLAGS="+flags)
 	return cmd
 }
 

@@ -92,7 +92,11 @@ func (a *acquisition) run(ctx context.Context) (locker.Lease, error) {
 		case errors.Is(err, locker.ErrHeld):
 			held = err
 			nextNotice := a.noteRefusal(a.seen.Token)
-			w.pause(ctx, jitter(delay), a.seen, a.lookBy(ctx, nextNotice))
+			poll := jitter(delay)
+			if overtaken := !nextNotice.IsZero(); overtaken {
+				poll = min(poll, a.longestDelay(a.lookTook))
+			}
+			w.pause(ctx, poll, a.seen, a.lookBy(ctx, nextNotice))
 			delay = min(pollGrowth*delay, a.opts.PollInterval)
 		case held == nil, ctx.Err() == nil: // anything but the end of a wait
 			return locker.Lease{}, err

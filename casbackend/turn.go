@@ -25,11 +25,18 @@ const grantsPerPoll = 30
 
 func (b *Backend) turnLength() time.Duration { return pollsPerTurn * b.opts.PollInterval }
 
+// longestDelay returns how long a waiter can sleep without missing a rival's pause, which must also
+// cover the waiter's read and write. The lower limit spares a store that is very slow.
+func (b *Backend) longestDelay(lookTook time.Duration) time.Duration {
+	return max(b.opts.PollInterval-2*lookTook, b.opts.PollInterval/2)
+}
+
 // turn is a run of grants of one key to this Backend, each within a poll of the previous release.
 type turn struct {
 	firstToken  uint64
 	held        time.Duration // by all its grants that have ended
-	idle        time.Duration // between its grants, less the time that a rival needs for one
+	idle        time.Duration // between its grants
+	usable      time.Duration // the part of idle that left a rival time for a grant
 	longestHold time.Duration
 	cutShort    int // how many grants came after it was over
 }
@@ -40,7 +47,7 @@ func (b *Backend) isOver(t turn) bool {
 }
 
 // hasGaps reports whether the key was free so often that other processes have had their chance.
-func (t turn) hasGaps() bool { return t.idle >= t.held/3 }
+func (t turn) hasGaps() bool { return t.usable >= t.held/3 }
 
 // lastRelease is this Backend's latest release of a key.
 type lastRelease struct {
@@ -105,7 +112,9 @@ func (a *acquisition) turnOf(lease locker.Lease, previous uint64, sent time.Time
 		}
 		t.cutShort++
 	} else if ended := last.ended.Load(); ended != nil {
-		t.idle += max(0, sent.Sub(*ended)-a.opts.PollInterval/grantsPerPoll)
+		gap := max(0, sent.Sub(*ended))
+		t.idle += gap
+		t.usable += max(0, gap-a.opts.PollInterval/grantsPerPoll)
 	}
 	return t
 }

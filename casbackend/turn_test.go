@@ -132,6 +132,20 @@ func TestRetakerYieldsToWaiter(t *testing.T) {
 	}
 }
 
+func TestDistantWaiterGetsTheNextPause(t *testing.T) {
+	const gap = 5 * time.Millisecond // too short for a rival, but part of the turn
+	for arrival := time.Second; arrival < 4*time.Second; arrival += 100 * time.Millisecond {
+		run(t, func(f fixture) {
+			defer retaker{1, 10 * time.Millisecond, time.Hour}.start(f, func(time.Duration, error) { time.Sleep(gap) })()
+			time.Sleep(arrival)
+			waiter := f.open(&distant{Store: f.store, delay: 50 * time.Millisecond})
+			lease, err := f.acquireWithin(waiter, waiter.turnLength())
+			f.want(err, nil)
+			f.want(waiter.Release(f.Context(), lease), nil)
+		})
+	}
+}
+
 func TestGapsDoNotStarveADistantWaiter(t *testing.T) {
 	for _, gap := range []time.Duration{5 * time.Millisecond, 30 * time.Millisecond} {
 		run(t, func(f fixture) {

@@ -56,9 +56,10 @@ test-all: test test-long test-modules torture test-containers ## long tier: run 
 TIERED = $(shell go list -f '{{.ImportPath}} {{.TestImports}} {{.XTestImports}}' ./... | awk '/internal\/servertest/ { print $$1 }')
 # Tests on a fake clock use one processor and do not mind delays, so these packages run two at a time.
 FAKE_CLOCK := job conformance/internal/mutation internal/test/client
+REAL_CLOCK = $(filter-out $(addprefix %/locker/,$(FAKE_CLOCK)),$(TIERED))
 
 test-long: setup bin/kube-apiserver ## run the long tier of the root module
-	$(LONG_TEST) $(or $(filter-out $(addprefix %/locker/,$(FAKE_CLOCK)),$(TIERED)),./...)
+	$(LONG_TEST) $(or $(REAL_CLOCK),./...)
 	$(LONG_TEST) -p 2 $(addprefix ./,$(FAKE_CLOCK))
 	$(LONG_TEST) -tags locker_portable ./filebackend
 	$(LONG_TEST) -tags locker_portable -run TestMixedVersions/file ./internal/test/compat

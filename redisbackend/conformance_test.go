@@ -42,7 +42,8 @@ func TestClientConformance(t *testing.T) {
 	conformance.Run(servertest.Variant(t, servertest.Essentials), redistest.ClientHarness(t, servertest.Redis(t, servertest.RedisOptions{})))
 }
 
-// TestRedlockConformance runs the suite on five servers of its own.
+// TestRedlockConformance runs the suite on five servers of its own. ByTier makes it fail if Redlock
+// hides an outage.
 func TestRedlockConformance(t *testing.T) {
 	servertest.Long(t)
 	t.Parallel()

@@ -92,11 +92,10 @@ func (a *acquisition) run(ctx context.Context) (locker.Lease, error) {
 		case errors.Is(err, locker.ErrHeld):
 			held = err
 			nextNotice := a.noteRefusal(a.seen.Token)
-			poll := jitter(delay)
 			if overtaken := !nextNotice.IsZero(); overtaken {
-				poll = min(poll, a.longestDelay(a.lookTook))
+				delay = min(delay, a.overtakenDelay())
 			}
-			w.pause(ctx, poll, a.seen, a.lookBy(ctx, nextNotice))
+			w.pause(ctx, jitter(delay), a.seen, a.lookBy(ctx, nextNotice))
 			delay = min(pollGrowth*delay, a.opts.PollInterval)
 		case held == nil, ctx.Err() == nil: // anything but the end of a wait
 			return locker.Lease{}, err
@@ -172,6 +171,7 @@ func (a *acquisition) decide(ctx context.Context, lease *locker.Lease, e Entry) 
 	default:
 		lease.Token = e.nextToken()
 	}
+	start := time.Now()
 	err := a.grant(ctx, lease, e.Version)
 	lostRace := errors.Is(err, ErrConflict)
 	wroteNothing := lostRace || errors.Is(err, locker.ErrRefused)
@@ -179,7 +179,7 @@ func (a *acquisition) decide(ctx context.Context, lease *locker.Lease, e Entry) 
 		a.wrote = true
 	}
 	if lostRace && !a.req.NoWait {
-		a.noteRefusal(e.Token) // a distant process can lose every race without ever seeing a holder
+		a.noteLostRace(e.Token, time.Since(start))
 	}
 	return err
 }

@@ -170,7 +170,6 @@ func (b *Backend) contend(ctx context.Context, key string, decide func(context.C
 	var last Entry
 	changedAt := time.Now()
 	for retry := 0; ctx.Err() == nil; retry++ {
-		start := time.Now()
 		err := b.attempt(ctx, key, func(ctx context.Context, e Entry) error {
 			if e.Version != last.Version || e.Token != last.Token {
 				last = e
@@ -184,7 +183,7 @@ func (b *Backend) contend(ctx context.Context, key string, decide func(context.C
 		case time.Since(changedAt) > attemptTimeout:
 			return errStaleReads
 		}
-		delay := backoffFromZero(retry, conflictPause, b.longestDelay(time.Since(start)))
+		delay := backoffFromZero(retry, conflictPause, b.opts.PollInterval)
 		pace.Sleep(ctx, jitter(delay))
 	}
 	return ctx.Err()

@@ -89,8 +89,12 @@ func (b *Backend) postNotice(ctx context.Context, key string, behind uint64) {
 	}
 }
 
-// pollsBeforeNotice lets a waiter try its luck first, so that ordinary contention writes nothing.
+// pollsBeforeNotice lets a waiter try its luck first, so that ordinary contention seldom writes a notice.
 const pollsBeforeNotice = 4
+
+// slowLossesBeforeNotice ends that trial early. A waiter that is too slow for the holder's gaps needs a
+// pause, and a holder with gaps pauses only for a notice. One loss can be an ordinary collision.
+const slowLossesBeforeNotice = 2
 
 // demand follows the calls of this Backend for one key, since it last had that key. It spans calls,
 // so that a process that repeats tries or short waits gets the key too.
@@ -102,6 +106,8 @@ type demand struct {
 type demandState struct {
 	since      time.Time // when it was first refused
 	firstToken uint64    // of the first grant that it saw, or 0
+	slowLosses int       // races that it lost with a write that outlasted minUsableGap
+	lostAfter  uint64    // the token that preceded the latest of those races
 	posted     time.Time // when it last posted a notice
 	postedFor  uint64    // the token in that notice
 }
@@ -113,16 +119,22 @@ func (d *demand) satisfy() {
 	d.demandState = demandState{}
 }
 
+// countSlowLoss counts the race that followed the token once, however many calls have lost it.
+func (d *demand) countSlowLoss(token uint64) {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	if token != d.lostAfter {
+		d.lostAfter = token
+		d.slowLosses++
+	}
+}
+
 // noteRefusal records that the key has gone to the grant with the token, and posts a notice in the
 // background if one is due. It returns when the next one will be due, or zero if the waiter has not
 // been overtaken.
 func (a *acquisition) noteRefusal(token uint64) (next time.Time) {
-	if a.demand == nil {
-		a.demand = a.demandFor(a.req.Key)
-	}
-	a.demands.put(a.req.Key, a.demand)
 	now := time.Now()
-	d := a.demand
+	d := a.renewDemand()
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	if d.firstToken == 0 {
@@ -142,6 +154,24 @@ func (a *acquisition) noteRefusal(token uint64) (next time.Time) {
 	return a.noticeDue(d.demandState, token)
 }
 
+// noteLostRace records that a write over the grant with the token has met a conflict. That counts as a
+// refusal, because a distant process can lose every race without ever seeing a holder.
+func (a *acquisition) noteLostRace(token uint64, writeTook time.Duration) {
+	if writeTook > a.minUsableGap() {
+		a.renewDemand().countSlowLoss(token)
+	}
+	a.noteRefusal(token)
+}
+
+// renewDemand returns the call's demand, and keeps it for later calls.
+func (a *acquisition) renewDemand() *demand {
+	if a.demand == nil {
+		a.demand = a.demandFor(a.req.Key)
+	}
+	a.demands.put(a.req.Key, a.demand)
+	return a.demand
+}
+
 func (b *Backend) demandFor(key string) *demand {
 	if d, ok := b.demands.get(key); ok {
 		return d
@@ -153,6 +183,8 @@ func (b *Backend) demandFor(key string) *demand {
 func (b *Backend) noticeDue(d demandState, token uint64) time.Time {
 	refresh := b.noticeLifetime() / 2
 	switch {
+	case d.posted.IsZero() && d.slowLosses >= slowLossesBeforeNotice:
+		return d.since
 	case d.posted.IsZero():
 		return d.since.Add(pollsBeforeNotice * b.opts.PollInterval)
 	case token != d.postedFor: // a new turn may have begun, in which the last notice does not count

@@ -23,12 +23,16 @@ const maxCutShort = 4
 // grantsPerPoll is a guess at how many times a rival could read and write a key in one poll interval.
 const grantsPerPoll = 30
 
+// minUsableGap returns how long a key must be free for a nearby rival to get it.
+func (b *Backend) minUsableGap() time.Duration { return b.opts.PollInterval / grantsPerPoll }
+
 func (b *Backend) turnLength() time.Duration { return pollsPerTurn * b.opts.PollInterval }
 
-// longestDelay returns how long a waiter can sleep without missing a rival's pause, which must also
-// cover the waiter's read and write. The lower limit spares a store that is very slow.
-func (b *Backend) longestDelay(lookTook time.Duration) time.Duration {
-	return max(b.opts.PollInterval-2*lookTook, b.opts.PollInterval/2)
+// overtakenDelay returns the longest sleep of a waiter whose holder may be retaking the key. That
+// holder pauses for only one poll interval, so the waiter subtracts the time of its last look. To
+// spare a slow store, it subtracts at most an eighth. A distant waiter can therefore miss a pause.
+func (a *acquisition) overtakenDelay() time.Duration {
+	return a.opts.PollInterval - min(a.lookTook, a.opts.PollInterval/8)
 }
 
 // turn is a run of grants of one key to this Backend, each within a poll of the previous release.
@@ -114,7 +118,7 @@ func (a *acquisition) turnOf(lease locker.Lease, previous uint64, sent time.Time
 	} else if ended := last.ended.Load(); ended != nil {
 		gap := max(0, sent.Sub(*ended))
 		t.idle += gap
-		t.usable += max(0, gap-a.opts.PollInterval/grantsPerPoll)
+		t.usable += max(0, gap-a.minUsableGap())
 	}
 	return t
 }

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -132,27 +133,111 @@ func TestRetakerYieldsToWaiter(t *testing.T) {
 	}
 }
 
-func TestDistantWaiterGetsTheNextPause(t *testing.T) {
-	const gap = 5 * time.Millisecond // too short for a rival, but part of the turn
-	for arrival := time.Second; arrival < 4*time.Second; arrival += 100 * time.Millisecond {
+func TestShortGapsDoNotLengthenATurn(t *testing.T) {
+	run(t, func(f fixture) {
+		const turns = 10
+		var pauses atomic.Int32
+		stop := retaker{1, 10 * time.Millisecond, time.Hour}.start(f, func(took time.Duration, _ error) {
+			if took > defaultPollInterval/2 {
+				pauses.Add(1)
+			}
+			time.Sleep(5 * time.Millisecond)
+		})
+		time.Sleep(turns * pollsPerTurn * defaultPollInterval)
+		stop()
+		if n := pauses.Load(); n < turns-1 {
+			f.Errorf("the process paused %d times in %d turns", n, turns)
+		}
+	})
+}
+
+func TestWaiterThatIsTooSlowPostsAtOnce(t *testing.T) {
+	run(t, func(f fixture) {
+		defer retaker{1, 0, time.Hour}.start(f, func(time.Duration, error) { time.Sleep(30 * time.Millisecond) })()
+		store := &distant{Store: f.store, delay: 50 * time.Millisecond}
+		_, err := f.acquireWithin(f.open(store), 2*defaultPollInterval)
+		if err == nil || store.notices.Load() != 1 {
+			f.Errorf("the waiter returned %v after %d notices, want an error after 1", err, store.notices.Load())
+		}
+	})
+}
+
+func TestCallsOfOneBackendPostNoNotice(t *testing.T) {
+	for _, hold := range []time.Duration{0, 20 * time.Millisecond} {
 		run(t, func(f fixture) {
-			defer retaker{1, 10 * time.Millisecond, time.Hour}.start(f, func(time.Duration, error) { time.Sleep(gap) })()
-			time.Sleep(arrival)
-			waiter := f.open(&distant{Store: f.store, delay: 50 * time.Millisecond})
-			lease, err := f.acquireWithin(waiter, waiter.turnLength())
-			f.want(err, nil)
-			f.want(waiter.Release(f.Context(), lease), nil)
+			store := &distant{Store: f.store, delay: 20 * time.Millisecond}
+			b := f.open(store)
+			var calls sync.WaitGroup
+			for range 3 {
+				calls.Go(func() {
+					for range 20 {
+						lease := f.acquire(b, "k")
+						time.Sleep(hold)
+						f.want(b.Release(f.Context(), lease), nil)
+					}
+				})
+			}
+			calls.Wait()
+			if n := store.notices.Load(); n > 0 {
+				f.Errorf("hold %v: a process that is alone wrote %d notices", hold, n)
+			}
 		})
 	}
 }
 
+// readLog records when the key "k" is read.
+type readLog struct {
+	Store
+	times []time.Time
+}
+
+func (l *readLog) Get(ctx context.Context, key string) (Entry, error) {
+	if key == "k" {
+		l.times = append(l.times, time.Now())
+	}
+	return l.Store.Get(ctx, key)
+}
+
+// Waiters that poll in step collide at every release.
+func TestOvertakenWaiterPollsSoonerAndOutOfStep(t *testing.T) {
+	for _, delay := range []time.Duration{50 * time.Millisecond, 200 * time.Millisecond} {
+		run(t, func(f fixture) {
+			reads := &readLog{Store: &distant{Store: f.store, delay: delay}}
+			waiter := f.open(reads)
+			lease := f.acquire(f.b, "k")
+			var waiting sync.WaitGroup
+			waiting.Go(func() { _, _ = f.acquireWithin(waiter, 25*time.Second) })
+			time.Sleep(time.Second + time.Microsecond)
+			f.want(f.b.Release(f.Context(), lease), nil)
+			f.acquire(f.b, "k")
+			waiting.Wait()
+
+			var intervals []time.Duration
+			for i := 1; i < len(reads.times); i++ {
+				intervals = append(intervals, reads.times[i].Sub(reads.times[i-1]))
+			}
+			slices.Sort(intervals)
+			lower, median, upper := intervals[len(intervals)/4], intervals[len(intervals)/2], intervals[len(intervals)*3/4]
+			if upper-lower < time.Millisecond {
+				f.Errorf("delay %v: most reads were %v apart", delay, median)
+			}
+			const sleep = defaultPollInterval * 7 / 8 // before jitter
+			if shortest, longest := delay+sleep*3/4, delay+sleep; lower < shortest || upper > longest {
+				f.Errorf("delay %v: reads were %v to %v apart, want %v to %v", delay, lower, upper, shortest, longest)
+			}
+		})
+	}
+}
+
+// The waiter sleeps through about one pause in eight, so its limit is generous. The comparison with
+// earlier releases checks how soon it is served.
 func TestGapsDoNotStarveADistantWaiter(t *testing.T) {
 	for _, gap := range []time.Duration{5 * time.Millisecond, 30 * time.Millisecond} {
 		run(t, func(f fixture) {
 			defer retaker{1, 10 * time.Millisecond, time.Hour}.start(f, func(time.Duration, error) { time.Sleep(gap) })()
 			time.Sleep(time.Second)
 			waiter := f.open(&distant{Store: f.store, delay: 50 * time.Millisecond})
-			lease, err := f.acquireWithin(waiter, 3*waiter.turnLength())
+			lease, err := f.acquireWithin(waiter, 12*waiter.turnLength())
 			f.want(err, nil)
 			f.want(waiter.Release(f.Context(), lease), nil)
 		})

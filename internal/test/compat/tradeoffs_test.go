@@ -35,6 +35,10 @@ var tradeoffs = []tradeoff{
 		"the rival polls until its notice is read; 6cd1220 yielded sooner by refusing its own tries of a free key",
 	},
 	{
+		release3, `^rival/distant/1x10ms,rest=30ms/`, successes,
+		"a holder with gaps pauses only once it has read a notice; 6cd1220 always paused, and failed its own short waits",
+	},
+	{
 		release4, `^alone/(polling|wrapped)/.*try,permits`, throughput,
 		"goroutines that cut each other's pauses short make several; aa30b7e made none, and shut other processes out",
 	},

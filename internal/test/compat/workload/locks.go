@@ -205,6 +205,27 @@ func rivalCells() (cells []cell) {
 	return cells
 }
 
+// distantCells are like rivalCells, for a process that is too slow to use the other one's rests.
+func distantCells() (cells []cell) {
+	for _, busy := range []caller{
+		{hold: 200 * ms},
+		{hold: 10 * ms, rest: 5 * ms},
+		{hold: 10 * ms, rest: 30 * ms},
+	} {
+		for _, wait := range []time.Duration{time.Second, 5 * time.Second} {
+			rival := caller{rest: 7 * time.Second, wait: wait}
+			cells = append(cells, cell{fmt.Sprintf("rival/distant/%v/%v", busy, rival), func(t *testing.T) *process {
+				server := polling.new()
+				defer busy.loop(t.Context(), start(t, server))()
+				p := start(t, server.distant())
+				rival.repeat(t.Context(), p, 200)
+				return p
+			}})
+		}
+	}
+	return cells
+}
+
 // permitCells count the calls for a semaphore of which another process holds all permits, or all but one.
 func permitCells() (cells []cell) {
 	for _, kind := range []serverKind{memory, polling, wrapped} {

@@ -32,8 +32,16 @@ const roundTrip = 2 * time.Millisecond
 // send counts a request and lets it travel.
 func (p *process) send(ctx context.Context) error {
 	p.countRequest()
-	time.Sleep(roundTrip)
+	time.Sleep(roundTrip + p.distance)
 	return ctx.Err()
+}
+
+// distant returns s as a process in another region sees it.
+func (s server) distant() server {
+	return func(t *testing.T, p *process) locker.Locker {
+		p.distance = 50 * time.Millisecond
+		return s(t, p)
+	}
 }
 
 // newMemory returns a server that queues its waiters.

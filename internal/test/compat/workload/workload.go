@@ -11,6 +11,7 @@ import (
 	"slices"
 	"sync"
 	"testing"
+	"time"
 
 	"github.com/locker/locker"
 	"github.com/locker/locker/internal/faketime"
@@ -66,7 +67,7 @@ type cell struct {
 // Run runs each workload as a subtest, and returns the counts by the workload's name.
 func Run(t *testing.T) map[string]Counts {
 	results := make(map[string]Counts)
-	for _, c := range slices.Concat(loneCells(), arrivalCells(), rivalCells(), permitCells(), jobCells()) {
+	for _, c := range slices.Concat(loneCells(), arrivalCells(), rivalCells(), distantCells(), permitCells(), jobCells()) {
 		t.Run(c.name, func(t *testing.T) {
 			var p *process
 			faketime.Test(t, func(t *testing.T) { p = c.run(t) })
@@ -78,7 +79,8 @@ func Run(t *testing.T) map[string]Counts {
 
 // A process is a Client with a backend of its own.
 type process struct {
-	client *locker.Client
+	client   *locker.Client
+	distance time.Duration // added to each round trip
 
 	mu     sync.Mutex
 	counts Counts

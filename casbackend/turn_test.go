@@ -260,7 +260,8 @@ func TestRetakerYieldsToUnknownWaiter(t *testing.T) {
 			run(t, func(f fixture) {
 				defer r.start(f, func(time.Duration, error) {})()
 				waiter := f.open(noNotices{&distant{Store: f.store, delay: time.Millisecond}})
-				limit := 2*waiter.turnLength() + r.hold
+				// Rarely, a pause falls between two polls. So the limit spans two pauses.
+				limit := 2 * (waiter.turnLength() + r.hold)
 				if r.goroutines > 1 && r.wait < time.Second { // its pauses are short, and a poll can miss them
 					limit *= 10
 				}

@@ -92,7 +92,7 @@ func (b *Backend) postNotice(ctx context.Context, key string, behind uint64) {
 // pollsBeforeNotice lets a waiter try its luck first, so that ordinary contention seldom writes a notice.
 const pollsBeforeNotice = 4
 
-// slowLossesBeforeNotice ends that trial early. A waiter that is too slow for the holder's gaps needs a
+// slowLossesBeforeNotice lets a waiter post sooner if it is too slow for the holder's gaps. It needs a
 // pause, and a holder with gaps pauses only for a notice. One loss can be an ordinary collision.
 const slowLossesBeforeNotice = 2
 

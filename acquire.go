@@ -86,11 +86,13 @@ func (s *settings) validateKey(key string) error {
 	return nil
 }
 
+// hasWait reports whether the caller has said for how long to wait, also in an outage.
+func (s *settings) hasWait() bool { return s.wait != 0 && !s.noWait }
+
 // await gets the lock or a permit. It retries during an outage if the caller has set a wait.
 func (c *Client) await(ctx context.Context, key string, s *settings) (l *Lock, err error) {
 	wait := within(ctx, c.ctx, s.wait)
 	defer wait.end()
-	outlastsOutage := s.wait != 0 && !s.noWait
 	for failures := 0; ; failures++ {
 		switch {
 		case s.permits <= 1:
@@ -103,7 +105,7 @@ func (c *Client) await(ctx context.Context, key string, s *settings) (l *Lock, e
 		if err == nil {
 			return l, nil
 		}
-		retry := outlastsOutage && errors.Is(err, ErrUnavailable)
+		retry := s.hasWait() && errors.Is(err, ErrUnavailable)
 		if !retry || !pause(wait, failures) {
 			return nil, c.waitError(wait, key, err)
 		}
@@ -130,7 +132,11 @@ func (c *Client) attempt(ctx, wait context.Context, name string, slot int, s *se
 	sent := time.Now()
 	before := c.clock.Now()
 	queued := func() []time.Time { return c.queue.deadlines(key) }
-	lease, err := c.locker.Acquire(backlog.With(wait, queued), req)
+	call := backlog.With(wait, queued)
+	if s.hasWait() || s.campaigns {
+		call = pace.Persist(call)
+	}
+	lease, err := c.locker.Acquire(call, req)
 	granted := err == nil
 	if granted {
 		err = l.confirm(wait, lease, before)

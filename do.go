@@ -52,6 +52,9 @@ func (e *DoError) Unwrap() []error {
 //   - A *DoError that matches ErrLost, if the lock was lost, even if work returned nil.
 //     The compensation has then run once.
 //
+// Do waits for the release until ctx is done, but at least for a second. After that the release goes on
+// in the background, and Close and Shutdown wait for it. [WithReleaseTimeout] makes Do wait instead.
+//
 // Canceling ctx is not a loss. If work panics, the lock is released and the panic continues.
 func (c *Client) Do(ctx context.Context, key string, work func(ctx context.Context, lock *Lock) error, opts ...DoOption) error {
 	return c.do(ctx, key, work, opts, func(s *settings) (*Lock, error) { return c.acquire(ctx, OpDo, key, s) })
@@ -99,20 +102,27 @@ func (l *Lock) run(ctx context.Context, work func(context.Context, *Lock) error)
 // finish releases the lock after the work. It returns the loss, if there was one.
 func (l *Lock) finish(ctx context.Context, work error) *LostError {
 	var err error
-	unconfirmed := "release not confirmed after the work finished; the lock will expire"
 	if work != nil && l.keepAs != nil {
-		unconfirmed = "the lock may not have been kept for the ticket's next use"
-		err = l.endOnce(work, func() error { return l.keepTicket(ctx) })
+		// The caller may retry as soon as Do returns, and would find its ticket gone. So it has to wait.
+		err = l.endOnce(context.Background(), work, func() error {
+			return l.warnIfUnconfirmed(ctx, "the lock may not have been kept for the ticket's next use", l.keepTicket(ctx))
+		})
 	} else {
-		err = l.release(ctx, l.settings.minHold, work)
+		err = l.endOnce(l.settings.releaseWait(ctx), work, func() error {
+			return l.warnIfUnconfirmed(ctx, "release not confirmed after the work finished; the lock will expire", l.giveUp(ctx, l.settings.minHold))
+		})
 	}
-	if lost, ok := errors.AsType[*LostError](err); ok {
-		return lost
+	lost, _ := errors.AsType[*LostError](err)
+	return lost
+}
+
+// warnIfUnconfirmed logs an error that Do does not return, and passes it on. A loss is reported elsewhere.
+func (l *Lock) warnIfUnconfirmed(ctx context.Context, message string, err error) error {
+	_, lost := errors.AsType[*LostError](err)
+	if err != nil && !lost {
+		l.settings.logger.WarnContext(ctx, message, "key", l.lease.Key, "token", l.lease.Token, "error", err)
 	}
-	if err != nil {
-		l.settings.logger.WarnContext(ctx, unconfirmed, "key", l.lease.Key, "token", l.lease.Token, "error", err)
-	}
-	return nil
+	return err
 }
 
 type tokensKey struct{}

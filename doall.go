@@ -60,7 +60,7 @@ func (c *Client) acquireAll(ctx context.Context, keys []string, s *settings) (*l
 	wait := within(ctx, c.ctx, s.wait)
 	defer wait.end()
 	for restarts := 0; ; restarts++ {
-		set := &lockSet{client: c, ctx: ctx, deadline: wait.deadline}
+		set := &lockSet{client: c, caller: ctx, ctx: ctx, deadline: wait.deadline}
 		lost, err := set.acquire(keys, s)
 		if err == nil && lost == nil {
 			return set, nil
@@ -88,6 +88,7 @@ func lostWhileAcquiring(lost *LostError, s *settings) error {
 // lockSet holds the locks of one DoAll.
 type lockSet struct {
 	client   *Client
+	caller   context.Context      // as it was passed to DoAll
 	ctx      context.Context      // the caller's, bound to every lock so far
 	deadline time.Time            // of the wait; zero for no limit
 	locks    []*Lock              // of the first len(locks) keys, in their order
@@ -99,7 +100,7 @@ func (set *lockSet) acquire(keys []string, s *settings) (lost *LostError, err er
 	complete := false
 	defer func() {
 		if !complete {
-			set.end(func(_ int, l *Lock) { l.discard(set.ctx) })
+			set.end(func(_ int, l *Lock) { l.discard(set.caller) })
 		}
 	}()
 	err = set.acquireInOrder(keys, s)
@@ -171,7 +172,7 @@ func (set *lockSet) tryAll(keys []string, s *settings) error {
 	}
 	// Waiting for a key while holding later ones could deadlock with another DoAll.
 	surplus := slices.DeleteFunc(locks[kept:], func(l *Lock) bool { return l == nil })
-	concurrently(len(surplus), func(i int) { surplus[i].discard(set.ctx) })
+	concurrently(len(surplus), func(i int) { surplus[i].discard(set.caller) })
 	for _, l := range locks[:kept] {
 		l.publish(OpDoAll, took)
 	}
@@ -238,9 +239,7 @@ func concurrently(n int, f func(i int)) {
 	}
 	calls.Wait()
 	for _, p := range panics {
-		if p != nil {
-			panic(p)
-		}
+		repanic(p)
 	}
 }
 

@@ -30,7 +30,7 @@ func (l *Lock) Detach(ctx context.Context, d time.Duration) (Ticket, error) {
 		return "", &Error{Op: "detach", Key: l.Key(), Backend: l.client.backend(), Err: err}
 	}
 	endedHere := false
-	err := l.endOnce(nil, func() error {
+	err := l.endOnce(context.Background(), nil, func() error {
 		endedHere = true
 		return l.leaveTo(ctx, to)
 	})

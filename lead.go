@@ -20,8 +20,8 @@ const maxLeadErrors = 3
 //
 //   - fn's result, if fn returns while it still leads. The lock is released.
 //   - An error matching ctx's error when ctx is done, or ErrClosed after Shutdown or Close.
-//   - An error other than an outage, such as a missing permission, that ends its first three
-//     campaigns at once. Later errors are logged and retried.
+//   - An error other than an outage, such as a missing permission, if its first three campaigns all
+//     fail with one. Later errors are logged and retried.
 func (c *Client) Lead(ctx context.Context, key string, fn func(ctx context.Context, lock *Lock) error, opts ...DoOption) error {
 	s, err := with(c.defaults, opts)
 	if err == nil {
@@ -39,6 +39,7 @@ func (c *Client) Lead(ctx context.Context, key string, fn func(ctx context.Conte
 	unlimited.wait = 0
 	unlimited.noWait = false
 	unlimited.permits = 0
+	unlimited.campaigns = true
 	call := within(ctx, c.ctx, 0)
 	defer call.end()
 	err = c.campaign(call, key, fn, &unlimited)
@@ -92,8 +93,10 @@ func (c *Client) campaign(ctx context.Context, key string, fn func(context.Conte
 		switch {
 		case err == nil:
 			err = lock.run(ctx, fn)
-			resigned := !lock.wasLost()
-			if resigned || ctx.Err() != nil {
+			if ctx.Err() != nil { // the release may still be running
+				return err
+			}
+			if resigned := !lock.wasLost(); resigned {
 				return err
 			}
 			configured = true

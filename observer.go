@@ -111,7 +111,7 @@ func (c *Client) awaitObserved(ctx context.Context, op Operation, key string, s 
 	returned := false
 	defer func() {
 		if !returned && err == nil { // as in publish
-			l.discard(l.ctx)
+			l.discard(ctx)
 		}
 	}()
 	c.observe(ctx, s, Event{Kind: EventWaitEnd, Op: op, Key: key})
@@ -138,7 +138,7 @@ func (l *Lock) publish(op Operation, waited time.Duration) {
 	returned := false
 	defer func() {
 		if !returned { // the observer panicked, so the caller will never get the lock
-			l.discard(l.ctx)
+			l.discard(context.WithoutCancel(l.ctx))
 		}
 	}()
 	l.client.observe(l.ctx, l.settings, Event{Kind: EventAcquire, Op: op, Key: l.key, Token: l.Token(), Duration: waited})

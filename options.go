@@ -42,12 +42,14 @@ type settings struct {
 	warn           func(*Lock)
 	releaseTimeout time.Duration
 	stallTimeout   time.Duration // replaces releaseTimeout while the server is silent, if it is longer
+	awaitsRelease  bool          // WithReleaseTimeout is set, so Do waits for that long even if ctx is done
 	keepTicket     time.Duration // 0: DoAttached releases the lock after a failure too
 	margin         time.Duration // 0: only the allowance for clock drift
 	connectWait    time.Duration
 	permits        int
 	shared         bool
 	idle           bool // set by DoAll; see holdTime.postponed
+	campaigns      bool // set by Lead, which retries every outage
 	logger         *slog.Logger
 	observer       Observer
 	waitEvents     bool
@@ -274,10 +276,13 @@ func WithWarning(before time.Duration, warn func(*Lock)) Option {
 // WithReleaseTimeout limits the time for a release, including its retries, and for each background
 // cleanup. The default is 5 seconds. Without this option, a release also waits for a server that is
 // slow or silent: until the lock's deadline, and for 15 seconds at most.
+//
+// With this option, [Client.Do] waits for its release even after its context is done.
 func WithReleaseTimeout(d time.Duration) Option {
 	return positive("WithReleaseTimeout", d, func(s *settings) {
 		s.releaseTimeout = d
 		s.stallTimeout = d
+		s.awaitsRelease = true
 	})
 }
 

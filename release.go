@@ -29,22 +29,30 @@ type releaseResult struct {
 // lost earlier. After any other error the outcome is unknown: the lock is no longer renewed, and
 // expires with its TTL. A second call returns the same result. Once Release has returned nil, the
 // Client sends no more requests for the lock, except those of a minimum hold.
-func (l *Lock) Release(ctx context.Context) error { return l.release(ctx, l.settings.minHold, nil) }
+func (l *Lock) Release(ctx context.Context) error {
+	return l.endOnce(context.Background(), nil, func() error { return l.giveUp(ctx, l.settings.minHold) })
+}
 
-// discard releases a lock under which no work has run, ignoring the minimum hold.
+// discard releases a lock under which no work has run, ignoring the minimum hold. Ctx is the context of
+// the call that has acquired it.
 func (l *Lock) discard(ctx context.Context) {
-	_ = l.release(ctx, 0, nil) // on failure the lock expires
+	_ = l.endOnce(l.settings.releaseWait(ctx), nil, func() error { return l.giveUp(ctx, 0) }) // on failure the lock expires
 }
 
-// release implements Release: endOnce ends the lock in this process, and giveUp then frees the key at
-// the server. Work is the result of the work, for the observer.
-func (l *Lock) release(ctx context.Context, minHold time.Duration, work error) error {
-	return l.endOnce(work, func() error { return l.giveUp(ctx, minHold) })
+// releaseWait returns the context that limits how long a call with ctx waits for a release of its own.
+func (s *settings) releaseWait(ctx context.Context) context.Context {
+	if s.awaitsRelease {
+		return context.Background()
+	}
+	return ctx
 }
 
-// endOnce ends a valid lock, calls dispose to deal with its lease, and returns the result. If the lock
-// has already ended, it returns the loss or the result of the call that ended it.
-func (l *Lock) endOnce(work error, dispose func() error) error {
+// endOnce ends a valid lock in this process, calls dispose to deal with its lease, and returns the
+// result. If the lock has already ended, it returns the loss or the result of the call that ended it.
+// Work is the result of the work, for the observer.
+//
+// If wait ends first, endOnce returns nil and dispose goes on; see runChore.
+func (l *Lock) endOnce(wait context.Context, work error, dispose func() error) error {
 	l.mu.Lock()
 	now := l.client.clock.Now()
 	l.loseIfDue(now)
@@ -53,7 +61,6 @@ func (l *Lock) endOnce(work error, dispose func() error) error {
 	case stateValid:
 		l.beginRelease()
 		l.client.work.Add(1) // Close waits for the observer too
-		defer l.client.work.Done()
 	case stateLost: // the work has stopped, so the cleanup need not wait for it
 		l.scheduleCleanup(now.Mono, now.Mono)
 	}
@@ -61,10 +68,13 @@ func (l *Lock) endOnce(work error, dispose func() error) error {
 
 	switch {
 	case earlierEnd == nil:
-		l.answer = dispose()
-		close(l.released)
-		l.reportEnd(l.answer, work, now.Mono)
-		return l.answer
+		return runChore(wait, func() error {
+			defer l.client.work.Done()
+			l.answer = dispose()
+			close(l.released)
+			l.reportEnd(l.answer, work, now.Mono)
+			return l.answer
+		})
 	case errors.Is(earlierEnd, ErrReleased):
 		<-l.released
 		return l.answer

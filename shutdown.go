@@ -45,7 +45,8 @@ func (c *Client) Shutdown(ctx context.Context) error {
 // Close ends waits with ErrClosed, ends held locks with ReasonClosed, and releases them at once, even
 // if their work is still running. Use [Client.Shutdown] to let the work finish. A running Do loses its
 // lock and runs its compensation, for which Close does not wait. Locks that it cannot release within
-// the release timeout are left to expire. For a lock in its minimum hold, see [WithMinHold].
+// the release timeout are left to expire. It also waits for the releases that Do has left to the
+// background. For a lock in its minimum hold, see [WithMinHold].
 //
 // Close waits for the Client's goroutines and callbacks, so a callback must not call it. It closes the
 // Locker only if Open created it. A second Close waits for the first and returns nil.

@@ -14,7 +14,7 @@ import (
 
 // Inspect implements [locker.Inspector]. The number of waiters is unknown.
 func (b *Backend) Inspect(ctx context.Context, key string) (h locker.Holding, err error) {
-	err = b.call(ctx, "inspect", key, func(ctx context.Context) error {
+	err = b.callNew(ctx, "inspect", key, func(ctx context.Context) error {
 		if !isLockKey(key) {
 			h = holding(key, Entry{})
 			return nil

@@ -10,6 +10,7 @@ import (
 
 	"github.com/locker/locker"
 	"github.com/locker/locker/internal/backend"
+	"github.com/locker/locker/internal/backend/outage"
 	"github.com/locker/locker/internal/pace"
 )
 
@@ -46,6 +47,7 @@ type Backend struct {
 	records locker.RecordStore
 	opts    Options
 	gate    *backend.Gate
+	outages *outage.Tracker
 
 	resolution time.Duration // of a CoarseClock
 	allowance  time.Duration // its resolution and skew
@@ -78,6 +80,7 @@ func New(ctx context.Context, store Store, opts Options) (*Backend, error) {
 		return nil, backend.Wrap(opts.Name, "open", "", errors.New("the poll interval must be at least 1ms"))
 	}
 	b := &Backend{store: store, opts: opts, gate: backend.NewGate(), wrote: make(chan struct{}, 1)}
+	b.outages = &outage.Tracker{Gate: b.gate, Probe: b.probe}
 	b.senders.lifetime = senderLifetime
 	b.followers.byKey = make(map[string]*follower)
 	b.releases.lifetime = max(b.turnLength(), pace.Silence)
@@ -132,6 +135,17 @@ func (b *Backend) Close() error {
 // call runs the body of an exported method and wraps its error.
 func (b *Backend) call(ctx context.Context, op, key string, f func(context.Context) error) error {
 	return backend.Wrap(b.opts.Name, op, key, b.enter(ctx, f))
+}
+
+// callNew is like call for an acquire or an inspection, which are less patient in a known outage.
+func (b *Backend) callNew(ctx context.Context, op, key string, f func(context.Context) error) error {
+	return b.call(ctx, op, key, func(ctx context.Context) error { return b.outages.Do(ctx, f) })
+}
+
+// probe is the Probe of b.outages.
+func (b *Backend) probe(ctx context.Context) error {
+	_, err := b.store.Get(ctx, outage.ProbeKey)
+	return err
 }
 
 // enter calls f so that Close can interrupt it.

@@ -7,6 +7,7 @@ import (
 
 	"github.com/locker/locker"
 	"github.com/locker/locker/internal/backend"
+	"github.com/locker/locker/internal/backend/outage"
 )
 
 // granter is a Store that can run the Get and the Put of an acquire as one request.
@@ -41,9 +42,11 @@ func (a *acquisition) grantInOneStep(ctx context.Context, lease *locker.Lease) e
 	err := within(ctx, attemptTimeout, func(ctx context.Context) error {
 		start := time.Now()
 		seen, version, err := store.Grant(ctx, g)
-		switch {
-		case errors.Is(err, errors.ErrUnsupported):
+		if errors.Is(err, errors.ErrUnsupported) {
 			return errReadFirst
+		}
+		outage.Note(ctx, start, err)
+		switch {
 		case err != nil:
 			if !errors.Is(err, locker.ErrRefused) {
 				a.wrote = true

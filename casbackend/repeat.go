@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/locker/locker"
+	"github.com/locker/locker/internal/backend/outage"
 	"github.com/locker/locker/internal/pace"
 )
 
@@ -51,7 +52,7 @@ func (r *repeater) do(ctx context.Context, try func(context.Context) error) erro
 			return err
 		}
 		_, repeatedBelow := errors.AsType[persistent](err)
-		wasLastTry := repeats == len(repeatPauses)
+		wasLastTry := repeats == len(repeatPauses) || outage.Known(ctx)
 		if repeatedBelow || wasLastTry {
 			return persistent{err}
 		}

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/locker/locker/internal/backend"
+	"github.com/locker/locker/internal/backend/outage"
 )
 
 // This file checks a Store's results. It rejects only what no correct Store can return, even after a
@@ -27,7 +28,9 @@ const maxToken = 1 << 53
 
 // get calls the store's Get, checks the result, and allows for a CoarseClock.
 func (b *Backend) get(ctx context.Context, key string) (Entry, error) {
+	sent := time.Now()
 	e, err := b.store.Get(ctx, key)
+	outage.Note(ctx, sent, err)
 	if err != nil {
 		return e, err
 	}

@@ -19,7 +19,7 @@ func (b *Backend) Acquire(ctx context.Context, req locker.Request) (held locker.
 	if err := req.Validate(); err != nil {
 		return held, wrap(ctx, "acquire", req.Key, backend.Refused(err))
 	}
-	err = b.do(ctx, "acquire", req.Key, func(ctx context.Context) error {
+	err = b.doNew(ctx, "acquire", req.Key, func(ctx context.Context) error {
 		r, err := b.requests.open(b, req)
 		if err != nil {
 			return err

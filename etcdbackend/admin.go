@@ -17,7 +17,7 @@ import (
 
 // Inspect implements [locker.Inspector]. Remaining is rounded down to whole seconds.
 func (b *Backend) Inspect(ctx context.Context, key string) (h locker.Holding, err error) {
-	err = b.do(ctx, "inspect", key, func(ctx context.Context) error {
+	err = b.doNew(ctx, "inspect", key, func(ctx context.Context) error {
 		h.Key = key
 		if !isValid(key) {
 			return nil
@@ -44,7 +44,7 @@ func (b *Backend) InspectsFor(i locker.Inspector) bool { return i == locker.Insp
 
 // InspectTokens implements [locker.BatchInspector].
 func (b *Backend) InspectTokens(ctx context.Context, keys []string) (tokens []uint64, err error) {
-	err = b.do(ctx, "inspect", "", func(ctx context.Context) error {
+	err = b.doNew(ctx, "inspect", "", func(ctx context.Context) error {
 		valid := slices.DeleteFunc(slices.Clone(keys), func(key string) bool { return !isValid(key) })
 		revisions, err := b.queues.FirstRevisions(ctx, valid)
 		if err != nil {

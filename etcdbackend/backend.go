@@ -24,6 +24,7 @@ import (
 	"github.com/locker/locker/etcdbackend/internal/rpc"
 	"github.com/locker/locker/etcdbackend/internal/watch"
 	"github.com/locker/locker/internal/backend"
+	"github.com/locker/locker/internal/backend/outage"
 	"github.com/locker/locker/internal/clock"
 )
 
@@ -72,6 +73,7 @@ type Backend struct {
 	queues   *queue.Store
 	watcher  *watch.Watcher
 	requests requestTable
+	outages  *outage.Tracker
 
 	noticesOnce, closeOnce sync.Once
 }
@@ -112,6 +114,7 @@ func newBackend(ctx context.Context, client *clientv3.Client, opts Options, clk 
 		queues:  queue.NewStore(client, conn, cmp.Or(opts.Prefix, DefaultPrefix)),
 		watcher: watch.New(client),
 	}
+	b.outages = &outage.Tracker{Gate: b.gate, Probe: b.probe}
 	if err := b.checkServer(withoutMetadata(ctx), opts.Logger); err != nil {
 		return nil, errors.Join(err, b.Close())
 	}
@@ -210,6 +213,26 @@ func (b *Backend) do(ctx context.Context, op, key string, body func(context.Cont
 		err = body(inner)
 	}
 	return b.result(ctx, op, key, err)
+}
+
+// doNew is like do for an acquire or an inspection. In a known outage it does not wait for a connection.
+func (b *Backend) doNew(ctx context.Context, op, key string, body func(context.Context) error) error {
+	return b.do(ctx, op, key, func(ctx context.Context) error {
+		return b.outages.Do(ctx, func(ctx context.Context) error {
+			if outage.Known(ctx) {
+				if err := b.conn.Redial(ctx); err != nil {
+					return backend.Refused(err)
+				}
+			}
+			return body(ctx)
+		})
+	})
+}
+
+// probe is the Probe of b.outages.
+func (b *Backend) probe(ctx context.Context) error {
+	_, _, err := b.queues.Holders(ctx, outage.ProbeKey)
+	return err
 }
 
 // result turns err into the error of an exported method.

@@ -9,6 +9,7 @@ import (
 
 	"github.com/locker/locker"
 	"github.com/locker/locker/internal/backend"
+	"github.com/locker/locker/internal/backend/outage"
 	"github.com/locker/locker/internal/backend/pgerr"
 	"github.com/locker/locker/internal/pace"
 	"github.com/locker/locker/pgbackend/internal/pool"
@@ -16,9 +17,6 @@ import (
 	"github.com/locker/locker/pgbackend/internal/session"
 	"github.com/locker/locker/pgbackend/internal/wire"
 )
-
-// outageTimeout is how long Acquire waits to learn the fate of a failed attempt.
-const outageTimeout = 10 * time.Second
 
 // request is one request ID, from Acquire until nothing of it is left on the server.
 //
@@ -56,9 +54,11 @@ func (b *Backend) Acquire(ctx context.Context, req locker.Request) (lease locker
 		return lease, wrap("acquire", req.Key, backend.Refused(err))
 	}
 	req.TTL = grantedTTL(req.TTL)
-	err = b.call(ctx, "acquire", req.Key, func(ctx context.Context) (err error) {
-		lease, err = b.acquire(ctx, req)
-		return err
+	err = b.call(ctx, "acquire", req.Key, func(ctx context.Context) error {
+		return b.outages.Do(ctx, func(ctx context.Context) (err error) {
+			lease, err = b.acquire(ctx, req)
+			return err
+		})
 	})
 	return lease, err
 }
@@ -171,7 +171,9 @@ func (b *Backend) obtain(ctx context.Context, r *request) error {
 	var stale pool.StaleSessions
 	quiet := silence{since: time.Now()} // the first attempt may use up the patience by itself
 	for {
+		began := time.Now()
 		err := attempt(ctx, r)
+		b.noteAttempt(ctx, r, began, err)
 		if err == nil || ctx.Err() != nil {
 			return err
 		}
@@ -183,7 +185,7 @@ func (b *Backend) obtain(ctx context.Context, r *request) error {
 			stale = pool.StaleSessions{}
 		}
 
-		mayBePaused := quiet.note(err)
+		mayBePaused := quiet.note(err) && !outage.Known(ctx)
 		sequenceLocked := pgerr.Code(err) == wire.LockNotAvailable
 		switch {
 		case held && !r.NoWait:
@@ -213,13 +215,21 @@ func (b *Backend) obtain(ctx context.Context, r *request) error {
 			return err
 		}
 		if !undone {
-			return fmt.Errorf("the server was unreachable for %v: %w", outageTimeout, err)
+			return fmt.Errorf("the server was unreachable for %v: %w", outage.Pause, err)
 		}
 	}
 }
 
-// pausePatience is how long attempts that time out are repeated. It outlasts a pause of nine seconds.
-const pausePatience = 10 * time.Second
+// noteAttempt reports an attempt's result to b.outages.
+func (b *Backend) noteAttempt(ctx context.Context, r *request, began time.Time, err error) {
+	b.mu.Lock()
+	waitedForHolder := errors.Is(r.err, locker.ErrHeld)
+	b.mu.Unlock()
+	if waitedForHolder { // that time was no silence
+		began = time.Now()
+	}
+	outage.Note(ctx, began, markOutage(err))
+}
 
 // silence is a run of attempts that have timed out.
 type silence struct{ since time.Time }
@@ -233,18 +243,18 @@ func (s *silence) note(err error) bool {
 	if s.since.IsZero() {
 		s.since = time.Now()
 	}
-	return time.Since(s.since) < pausePatience
+	return time.Since(s.since) < outage.Pause
 }
 
 // migrationPatience is how long the request sits out a migration that has locked the token sequence.
 func (r *request) migrationPatience() time.Duration { return r.TTL / 10 }
 
-// awaitUndo waits up to outageTimeout for the latest attempt's grant to end, and reports whether it has.
+// awaitUndo waits up to outage.Pause for the latest attempt's grant to end, and reports whether it has.
 func (r *request) awaitUndo(ctx context.Context) bool {
 	if r.grant == nil {
 		return true
 	}
-	_ = awaitFor(ctx, r.grant.ended, outageTimeout) // the caller checks ctx
+	_ = awaitFor(ctx, r.grant.ended, outage.Pause) // the caller checks ctx
 	return isClosed(r.grant.ended)
 }
 

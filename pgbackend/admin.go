@@ -50,7 +50,7 @@ type Session struct {
 // [Backend.InspectSession]), so Holder, ID and Since are empty. Remaining requires the holder's
 // role or pg_read_all_stats. Inspect fails if it finds the lock in mid-handoff for 0.1 s.
 func (b *Backend) Inspect(ctx context.Context, key string) (holding locker.Holding, err error) {
-	err = b.call(ctx, "inspect", key, func(ctx context.Context) error {
+	err = b.callToInspect(ctx, key, func(ctx context.Context) error {
 		v, err := b.inspect(ctx, key)
 		if err != nil {
 			return err
@@ -88,7 +88,7 @@ func (b *Backend) InspectTokens(ctx context.Context, keys []string) (tokens []ui
 	for i, key := range keys {
 		ids[i] = query.KeyOf(b.opts.Prefix, key)
 	}
-	err = b.call(ctx, "inspect", "", func(ctx context.Context) error {
+	err = b.callToInspect(ctx, "", func(ctx context.Context) error {
 		locks, err := b.readLocks(ctx, ids...)
 		if err != nil {
 			return err
@@ -106,7 +106,7 @@ func (b *Backend) InspectTokens(ctx context.Context, keys []string) (tokens []ui
 // the key, it is the session of the one that Inspect reports.
 func (b *Backend) InspectSession(ctx context.Context, key string) (Session, bool, error) {
 	var v view
-	err := b.call(ctx, "inspect", key, func(ctx context.Context) (err error) {
+	err := b.callToInspect(ctx, key, func(ctx context.Context) (err error) {
 		v, err = b.inspect(ctx, key)
 		if v.held {
 			return nil // the session is known even if the token is not

@@ -16,6 +16,7 @@ import (
 
 	"github.com/locker/locker"
 	"github.com/locker/locker/internal/backend"
+	"github.com/locker/locker/internal/backend/outage"
 	"github.com/locker/locker/internal/clock"
 	"github.com/locker/locker/pgbackend/internal/pool"
 	"github.com/locker/locker/pgbackend/internal/query"
@@ -59,6 +60,7 @@ type Backend struct {
 	records   query.Records
 	pool      *pool.Pool
 	gate      *backend.Gate
+	outages   *outage.Tracker
 	finished  backend.Finished
 	closeOnce sync.Once
 
@@ -125,6 +127,7 @@ func newBackend(config *pgx.ConnConfig, opts Options) (*Backend, error) {
 		grants:   make(map[int64][]*grant),
 		rounds:   make(map[int64]*readersRound),
 	}
+	b.outages = &outage.Tracker{Gate: b.gate, Probe: b.probe}
 	dialer := &session.Dialer{Config: config.Copy(), Sequence: sequence}
 	if opts.BeforeConnect != nil {
 		dialer.BeforeConnect = opts.BeforeConnect.BeforeConnect
@@ -236,6 +239,19 @@ func (b *Backend) call(ctx context.Context, op, key string, body func(context.Co
 		return locker.ErrClosed
 	}
 	return wrap(op, key, backend.Interrupted(ctx, err))
+}
+
+// callToInspect is like call for an inspection.
+func (b *Backend) callToInspect(ctx context.Context, key string, body func(context.Context) error) error {
+	return b.call(ctx, "inspect", key, func(ctx context.Context) error {
+		return b.outages.Read(ctx, func(ctx context.Context) error { return markOutage(body(ctx)) })
+	})
+}
+
+// probe is the Probe of b.outages.
+func (b *Backend) probe(ctx context.Context) error {
+	_, err := b.inspect(ctx, outage.ProbeKey)
+	return markOutage(err)
 }
 
 // await waits until done is closed or ctx ends.

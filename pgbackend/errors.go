@@ -42,10 +42,15 @@ func wrap(op, key string, err error) error {
 	if hint, ok := hints[pgerr.Code(err)]; ok {
 		err = fmt.Errorf("%s: %w", hint, err)
 	}
-	if unavailable(err) {
-		err = backend.Unavailable(err)
+	return backend.Wrap(name, op, key, markOutage(err))
+}
+
+// markOutage makes an outage match [locker.ErrUnavailable].
+func markOutage(err error) error {
+	if err != nil && unavailable(err) {
+		return backend.Unavailable(err)
 	}
-	return backend.Wrap(name, op, key, err)
+	return err
 }
 
 // unavailable reports whether err is an outage, as opposed to a mistake in the configuration.

@@ -9,6 +9,7 @@ import (
 	"github.com/locker/locker"
 	"github.com/locker/locker/internal/backend"
 	"github.com/locker/locker/redisbackend/internal/notify"
+	"github.com/locker/locker/redisbackend/internal/redlock"
 	"github.com/locker/locker/redisbackend/internal/script"
 	"github.com/locker/locker/redisbackend/internal/waiting"
 )
@@ -34,7 +35,11 @@ func (b *Backend) Acquire(ctx context.Context, req locker.Request) (locker.Lease
 		Poll: w.poll, Wake: wake, Closed: b.core.gate.Context().Done(),
 		Quorum: 1, Failover: b.router.Failover().Automatic,
 	}
-	out, err := loop.Run(ctx)
+	var out waiting.Outcome
+	err := b.core.outages.Do(ctx, func(ctx context.Context) (err error) {
+		out, err = loop.Run(ctx)
+		return err
+	})
 	if err != nil {
 		b.hub.Remove(req.ID)
 		if out.Stray {
@@ -90,7 +95,12 @@ func (r *Redlock) Acquire(ctx context.Context, req locker.Request) (locker.Lease
 		return locker.Lease{}, err
 	}
 	fastPoll := !r.core.caps.Notifies
-	lease, claim, err := r.group.Acquire(ctx, req, fastPoll)
+	var lease locker.Lease
+	var claim *redlock.Claim
+	err := r.core.outages.Do(ctx, func(ctx context.Context) (err error) {
+		lease, claim, err = r.group.Acquire(ctx, req, fastPoll)
+		return err
+	})
 	if err != nil {
 		return locker.Lease{}, r.core.acquireError(ctx, req, err, claim.Pending())
 	}

@@ -19,23 +19,32 @@ func (b *Backend) administer(ctx context.Context, op, key string, call func(cont
 }
 
 // Inspect implements [locker.Inspector].
-func (b *Backend) Inspect(ctx context.Context, key string) (h locker.Holding, err error) {
-	err = b.administer(ctx, "inspect", key, func(ctx context.Context) error {
-		h, err = inspectValid(ctx, key, b.inspect)
-		return err
+func (b *Backend) Inspect(ctx context.Context, key string) (locker.Holding, error) {
+	return b.core.inspect(ctx, key, func(ctx context.Context, key string) (h locker.Holding, err error) {
+		err = topology.Outlast(ctx, b.router, func() error {
+			h, err = b.inspect(ctx, key)
+			return err
+		})
+		return h, err
 	})
-	return h, err
 }
 
 // InspectsFor reports whether i is this Backend, and not a wrapper that may change its keys.
 func (b *Backend) InspectsFor(i locker.Inspector) bool { return i == locker.Inspector(b) }
 
-// inspectValid reports an invalid key as free, without asking a server.
-func inspectValid(ctx context.Context, key string, inspect inspectFunc) (locker.Holding, error) {
-	if !isValid(key) {
-		return locker.Holding{Key: key}, nil
-	}
-	return inspect(ctx, key)
+// inspect implements Inspect. It reports an invalid key as free, without asking a server.
+func (c *core) inspect(ctx context.Context, key string, read inspectFunc) (h locker.Holding, err error) {
+	err = c.run(ctx, "inspect", key, func(ctx context.Context) error {
+		if !isValid(key) {
+			h.Key = key
+			return nil
+		}
+		return c.outages.Read(ctx, func(ctx context.Context) (err error) {
+			h, err = read(ctx, key)
+			return err
+		})
+	})
+	return h, err
 }
 
 func isValid(key string) bool { return backend.CheckKey(key) == nil }
@@ -56,12 +65,8 @@ func (b *Backend) inspect(ctx context.Context, key string) (locker.Holding, erro
 }
 
 // Inspect implements [locker.Inspector]. It returns what a majority of the servers report.
-func (r *Redlock) Inspect(ctx context.Context, key string) (h locker.Holding, err error) {
-	err = r.core.run(ctx, "inspect", key, func(ctx context.Context) error {
-		h, err = inspectValid(ctx, key, r.group.Inspect)
-		return err
-	})
-	return h, err
+func (r *Redlock) Inspect(ctx context.Context, key string) (locker.Holding, error) {
+	return r.core.inspect(ctx, key, r.group.Inspect)
 }
 
 // InspectsFor reports whether i is this Redlock, and not a wrapper that may change its keys.

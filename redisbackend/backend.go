@@ -106,7 +106,9 @@ func newBackend(ctx context.Context, opts Options, connect func() (topology.Rout
 		return res.ID != id, res.Err
 	}
 	hub := notify.NewHub(c.gate, router, c.store.Channel(), isLost)
-	return &Backend{strays: new(backend.Finished), received: new(backend.Received), core: c, router: router, hub: hub}, nil
+	b := &Backend{strays: new(backend.Finished), received: new(backend.Received), core: c, router: router, hub: hub}
+	c.trackOutages(b.inspect, failover.Automatic)
+	return b, nil
 }
 
 // do makes one call.

@@ -11,6 +11,7 @@ import (
 
 	"github.com/locker/locker"
 	"github.com/locker/locker/internal/backend"
+	"github.com/locker/locker/internal/backend/outage"
 	"github.com/locker/locker/redisbackend/internal/keyspace"
 	"github.com/locker/locker/redisbackend/internal/redlock"
 	"github.com/locker/locker/redisbackend/internal/review"
@@ -37,6 +38,7 @@ type core struct {
 	logger   *slog.Logger
 	servers  servers
 	examiner review.Examiner
+	outages  *outage.Tracker
 }
 
 func newCore(name string, opts Options) (*core, error) {
@@ -89,6 +91,23 @@ func (c *core) start(ctx context.Context, s servers) error {
 	sweeper := keyspace.Sweeper{Store: c.store, Primaries: s.Primaries, Redlock: c.examiner.Redlock}
 	c.gate.Go(func(ctx context.Context) { sweeper.Run(ctx, report.MayHavePinned()) })
 	return nil
+}
+
+// trackOutages sets c.outages. With failover, another server can replace one that refuses connections.
+func (c *core) trackOutages(inspect inspectFunc, failover bool) {
+	c.outages = &outage.Tracker{
+		Gate: c.gate,
+		Probe: func(ctx context.Context) error {
+			_, err := inspect(ctx, outage.ProbeKey)
+			return err
+		},
+		Routine: func(err error) time.Duration {
+			if transport.IsUnreachable(err) && !failover {
+				return outage.Restart
+			}
+			return outage.Pause
+		},
+	}
 }
 
 func (c *core) examine(ctx context.Context, examiner review.Examiner) (review.Report, error) {

@@ -102,6 +102,7 @@ func newRedlock(ctx context.Context, configs []transport.Config, opts RedlockOpt
 	if err := c.start(ctx, group); err != nil {
 		return nil, err
 	}
+	c.trackOutages(group.Inspect, false)
 	return &Redlock{core: c, group: group}, nil
 }
 

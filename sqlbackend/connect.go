@@ -8,12 +8,11 @@ import (
 	"time"
 
 	"github.com/locker/locker"
+	"github.com/locker/locker/internal/backend/outage"
 	"github.com/locker/locker/internal/pace"
 )
 
 const (
-	// connectTimeout backs up the driver's own limit, which may not cover the handshake.
-	connectTimeout = 10 * time.Second
 	// redialDelay follows an attempt to connect that has timed out.
 	redialDelay = 100 * time.Millisecond
 	// idlePoll is how often borrowOpen looks for an idle connection.
@@ -21,9 +20,10 @@ const (
 )
 
 // connect returns an idle connection or a new one. A silent server that has worked before may only be
-// paused, so it gets all of connectTimeout, whatever the driver's limit.
+// paused, so it gets all of outage.Pause, whatever the driver's limit. That also backs up a limit
+// that does not cover the handshake.
 func (p *pool) connect(ctx context.Context) (*sql.Conn, error) {
-	ctx, cancel := context.WithTimeout(ctx, connectTimeout)
+	ctx, cancel := context.WithTimeout(ctx, outage.Pause)
 	defer cancel()
 	for {
 		conn, err := p.db.Conn(ctx)
@@ -32,11 +32,14 @@ func (p *pool) connect(ctx context.Context) (*sql.Conn, error) {
 			p.hasConnected.Store(true)
 			return conn, nil
 		case !errors.Is(err, context.DeadlineExceeded):
+			if outage.Known(ctx) {
+				return nil, err
+			}
 			if conn := p.borrowOpen(ctx); conn != nil {
 				return conn, nil
 			}
 			return nil, err
-		case !p.hasConnected.Load() || !pace.Sleep(ctx, redialDelay):
+		case !p.hasConnected.Load(), outage.Known(ctx), !pace.Sleep(ctx, redialDelay):
 			return nil, fmt.Errorf("%w: no connection in time: %v", locker.ErrUnavailable, err) //nolint:errorlint // it is not the caller's deadline
 		}
 	}

@@ -48,6 +48,7 @@ type Conn struct {
 	mixed     atomic.Bool // a member of another cluster is among the endpoints
 	probing   atomic.Bool // a probe is running
 	dialer    atomic.Pointer[Dialer]
+	redials   redials
 }
 
 // NewConn returns a Conn for a client that has a gRPC connection.

@@ -7,12 +7,13 @@ import (
 	"time"
 
 	"github.com/locker/locker"
+	"github.com/locker/locker/internal/backend/outage"
 	"github.com/locker/locker/internal/pace"
 )
 
 const (
 	// Timeout bounds a call, including its retries. It outlasts an election.
-	Timeout = 10 * time.Second
+	Timeout = outage.Pause
 	// maxStaleTokens is how often a call is repeated after its auth token was refused.
 	maxStaleTokens = 2
 )
@@ -26,17 +27,19 @@ func Do[T any](ctx context.Context, l *Lane, attempt Attempt[T]) Result[T] {
 	return Retry(ctx, func(ctx context.Context) Result[T] { return Send(ctx, l, attempt) })
 }
 
-// Retry repeats try after transient errors until ctx ends or [Timeout] passes. The result counts the
-// copies of all tries.
+// Retry repeats try after transient errors until ctx ends or [Timeout] passes, unless the outage is
+// known. The result counts the copies of all tries.
 func Retry[T any](ctx context.Context, try func(context.Context) Result[T]) Result[T] {
 	ctx, cancel := context.WithTimeout(ctx, Timeout)
 	defer cancel()
-	var outage error // the latest transient error
+	var failure error // the latest transient error
 	copies, staleTokens := 0, 0
 	for retry := 0; ; retry++ {
+		sent := time.Now()
 		r := try(ctx)
+		outage.Note(ctx, sent, r.Err)
 		r.Copies += copies
-		repeatable := transient(r.Err)
+		repeatable := transient(r.Err) && !outage.Known(ctx)
 		if StaleToken(r.Err) {
 			staleTokens++
 			repeatable = staleTokens <= maxStaleTokens
@@ -45,7 +48,7 @@ func Retry[T any](ctx context.Context, try func(context.Context) Result[T]) Resu
 		case r.Err == nil:
 			return r
 		case ctx.Err() != nil:
-			r.Err = cmp.Or(outage, r.Err)
+			r.Err = cmp.Or(failure, r.Err)
 			return r
 		case !repeatable:
 			return r
@@ -54,7 +57,7 @@ func Retry[T any](ctx context.Context, try func(context.Context) Result[T]) Resu
 		if !pace.Sleep(ctx, pace.Between(delay, 2*delay)) {
 			return r
 		}
-		outage = r.Err
+		failure = r.Err
 		copies = r.Copies
 	}
 }

@@ -50,7 +50,7 @@ var importRules = map[string][]string{
 
 	"pgbackend": {".", "internal/clock", "internal/backend/", "github.com/jackc/pgx/v5"},
 
-	"casbackend": {".", "internal/backend", "internal/backlog", "internal/polling"},
+	"casbackend": {".", "internal/backend", "internal/backend/outage", "internal/backlog", "internal/polling"},
 
 	"kubebackend": {".", "internal/clock", "internal/backend/", "casbackend"},
 

@@ -3,6 +3,7 @@ package topology
 import (
 	"context"
 
+	"github.com/locker/locker/internal/backend/outage"
 	"github.com/locker/locker/internal/pace"
 	"github.com/locker/locker/redisbackend/internal/transport"
 )
@@ -17,7 +18,7 @@ func Outlast(ctx context.Context, r Router, call func() error) error {
 	defer cancel()
 	for {
 		err := call()
-		if !transport.FailoverMayHelp(err) {
+		if !transport.FailoverMayHelp(err) || outage.Known(ctx) {
 			return err
 		}
 		// The layout is reloaded at most once per minRefresh, so repeat no more often than that.

@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"github.com/locker/locker"
+	"github.com/locker/locker/internal/backend/outage"
 	"github.com/locker/locker/internal/pace"
 	"github.com/locker/locker/redisbackend/internal/script"
 	"github.com/locker/locker/redisbackend/internal/transport"
@@ -36,13 +37,8 @@ const (
 	// pollTimeout bounds a poll, whose connection may be dead. It doubles after a failure, because
 	// the network may just be slow.
 	pollTimeout = 1500 * time.Millisecond
-	// An Acquire survives an outage this long; see Loop.tolerance.
+	// A queued waiter and a failover get more time than a restart; see Loop.tolerance.
 	shortOutage, longOutage = 4500 * time.Millisecond, time.Minute
-	// pauseOutage applies to a silent server. It outlasts a pause of 10 s, the longest that every lock
-	// with the default TTL could survive, even if that begins just before a waiter's poll.
-	pauseOutage = 10*time.Second + maxPoll
-	// restartOutage applies to a server that refuses connections. go-redis redials for about half as long.
-	restartOutage = time.Second
 	// gatherTime is how long a waiter that one server has woken waits for the others.
 	gatherTime = 5 * time.Millisecond
 )
@@ -152,11 +148,13 @@ func (l *Loop) poll(ctx context.Context, timeout time.Duration) (Outcome, error)
 	}
 	bounded, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
+	sent := time.Now()
 	out, err := l.Poll(bounded, mode)
 	pollTimedOut := errors.Is(err, context.DeadlineExceeded) && transport.Ended(ctx) == nil
 	if pollTimedOut {
 		err = fmt.Errorf("%w of %v", transport.ErrTimeout, timeout)
 	}
+	outage.Note(ctx, sent, err)
 	l.stray = l.stray || out.Stray
 	out.Stray = l.stray
 	return out, err
@@ -172,18 +170,18 @@ func (l *Loop) tolerance(ctx context.Context, err error) time.Duration {
 	// A server that has just come back may still be loading its data.
 	restarting := errors.Is(err, locker.ErrUnavailable) && (transport.IsUnreachable(err) || l.failure != nil)
 	switch {
-	case errors.Is(err, ErrFinished), errors.Is(err, locker.ErrClosed):
+	case errors.Is(err, ErrFinished), errors.Is(err, locker.ErrClosed), outage.Known(ctx):
 		return 0
 	case queued && l.Failover: // a waiter outlasts the failover
 		return longOutage
 	case !queued && recoverable && hasDeadline: // the caller has said how long to try
 		return longOutage
 	case silent:
-		return pauseOutage
+		return outage.Pause + maxPoll // the pause may have begun just before this poll
 	case queued, failingOver:
 		return shortOutage
 	case restarting:
-		return restartOutage
+		return outage.Restart
 	}
 	return 0
 }

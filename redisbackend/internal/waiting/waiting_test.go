@@ -13,7 +13,7 @@ import (
 	"github.com/locker/locker/redisbackend/internal/script"
 )
 
-// The durations are those in docs/guarantees.md.
+// These are the first calls of an outage; see docs/guarantees.md.
 func TestOutageEndsAnAcquire(t *testing.T) {
 	for _, c := range []struct {
 		silent, queued, failover, deadline bool

@@ -30,6 +30,7 @@ type job struct {
 	granted time.Time      // when all were held
 	exit    childExit      // of the last child
 	started bool           // the command has been started
+	stopped error          // a signalError that arrived during the release
 
 	recordEnv map[string]string // the variables that describe a recorded run
 	succeeded bool              // a success has been recorded, or may have been
@@ -112,6 +113,7 @@ func (j *job) hold(ctx context.Context, client *locker.Client) error {
 		stopSignals()
 	}
 	compensated := false
+	endRelease := func() {}
 	work := func(held context.Context, locks map[string]*locker.Lock) error {
 		if endWait(); ctx.Err() != nil {
 			return ctx.Err()
@@ -130,6 +132,7 @@ func (j *job) hold(ctx context.Context, client *locker.Client) error {
 			j.compensate(lock.Key(), lock.Token(), "expiring")
 			compensated = true
 		}
+		endRelease = j.limitRelease(client.Locker())
 		return nil
 	}
 	var err error
@@ -139,6 +142,7 @@ func (j *job) hold(ctx context.Context, client *locker.Client) error {
 		err = client.DoAll(ctx, j.keys(), work)
 	}
 	endWait()
+	endRelease()
 	lost, isLost := errors.AsType[*locker.LostError](err)
 	if isLost && lost.Reason == locker.ReasonTaken {
 		defer j.freeRevoked(ctx, client)

@@ -18,6 +18,9 @@ func (j *job) close(ctx context.Context, client *locker.Client) error {
 	if j.exit.interrupt != nil {
 		return nil // the server expires the lease
 	}
+	if j.stopped != nil {
+		return j.stopped
+	}
 	ctx, interrupt := context.WithCancelCause(ctx)
 	defer interrupt(nil)
 	defer j.handleSignals(interrupt)()

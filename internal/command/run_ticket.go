@@ -88,9 +88,6 @@ func (j *job) underTicket(ctx context.Context, client *locker.Client, work func(
 // errStepEnded makes DoAttached keep the ticket, which it does only for unfinished work.
 var errStepEnded = errors.New("the pipeline has further steps")
 
-// keepAfterSignal is how long a step that was told to end still tries to keep the lock.
-const keepAfterSignal = 5 * time.Second
-
 // runStep runs work under a detached lock. It then keeps the lock for the rest of its hold, and for
 // at least one TTL.
 func (j *job) runStep(ctx context.Context, client *locker.Client, held locker.Holding, work func(context.Context, map[string]*locker.Lock) error) error {
@@ -100,7 +97,7 @@ func (j *job) runStep(ctx context.Context, client *locker.Client, held locker.Ho
 	stopSignals := func() {}
 	err := client.DoAttached(ctx, locker.Ticket(current.String()), func(ctx context.Context, lock *locker.Lock) error {
 		result = work(ctx, map[string]*locker.Lock{j.key: lock})
-		stopSignals = j.exitAfterSignal(keepAfterSignal) // an outage can hold the step up for all of --wait
+		stopSignals = j.exitAfterSignal(releaseAfterSignal) // an outage can hold the step up for all of --wait
 		return errStepEnded
 	}, locker.WithKeepTicket(rest))
 	stopSignals()

@@ -8,6 +8,7 @@ import (
 	"syscall"
 	"time"
 
+	"github.com/locker/locker"
 	"github.com/locker/locker/internal/pace"
 )
 
@@ -51,6 +52,34 @@ func (j *job) handleSignals(interrupt func(error)) (stop func()) {
 	return background(func(ctx context.Context) {
 		j.signals.Handle(ctx, func(s syscall.Signal) { interrupt(signalError{signal: s}) })
 	})
+}
+
+// releaseAfterSignal is how long a run that was told to end still tries to release or keep its lock.
+// Docker kills it after ten seconds.
+const releaseAfterSignal = 5 * time.Second
+
+// limitRelease is called when the release begins. If the run has been told to end, or is before stop is
+// called, it ends the release after releaseAfterSignal by closing l. The exit status stays the command's.
+func (j *job) limitRelease(l locker.Locker) (stop func()) {
+	deadline := time.Now().Add(releaseAfterSignal)
+	return background(func(ctx context.Context) {
+		told := j.exit.interrupt != nil
+		if !told && j.ticket == nil { // runStep handles the signals of a step
+			j.stopped = j.awaitSignal(ctx)
+			told = j.stopped != nil
+		}
+		if told && pace.Sleep(ctx, time.Until(deadline)) {
+			_ = l.Close() // the release reports its failure
+		}
+	})
+}
+
+// awaitSignal returns the first fatal signal as a signalError, or nil if ctx is done first.
+func (j *job) awaitSignal(ctx context.Context) error {
+	ctx, interrupt := context.WithCancelCause(ctx)
+	defer interrupt(nil)
+	j.signals.Handle(ctx, func(s syscall.Signal) { interrupt(signalError{signal: s}) })
+	return interruptedBy(ctx)
 }
 
 // exitAfterSignal ends the program if stop is not called within grace of a fatal signal.

@@ -2,7 +2,6 @@ package kubebackend_test
 
 import (
 	"testing"
-	"time"
 
 	"github.com/locker/locker/internal/faketime"
 	"github.com/locker/locker/internal/servertest/outagetest"
@@ -13,7 +12,7 @@ const pipedURL = "kubernetes://jobs?server=http://127.0.0.1:1"
 
 func TestOutageEndsCalls(t *testing.T) {
 	faketime.Test(t, func(t *testing.T) {
-		outagetest.Row{Root: "..", Name: "Kubernetes, S3", Slack: time.Second}.VerifyHTTP(t, pipedURL, newMock())
+		outagetest.Row{Name: "Kubernetes, S3"}.VerifyHTTP(t, pipedURL, newMock())
 	})
 }
 

@@ -2,7 +2,6 @@ package s3backend_test
 
 import (
 	"testing"
-	"time"
 
 	"github.com/locker/locker/internal/faketime"
 	"github.com/locker/locker/internal/servertest/outagetest"
@@ -11,7 +10,7 @@ import (
 func TestOutageEndsCalls(t *testing.T) {
 	m := startMock(t)
 	faketime.Test(t, func(t *testing.T) {
-		outagetest.Row{Root: "..", Name: "Kubernetes, S3", Slack: time.Second}.VerifyHTTP(t, m.url, m)
+		outagetest.Row{Name: "Kubernetes, S3"}.VerifyHTTP(t, m.url, m)
 	})
 }
 

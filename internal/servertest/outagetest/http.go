@@ -7,6 +7,7 @@ import (
 	"net"
 	"net/http"
 	"net/http/httptest"
+	"sync"
 	"sync/atomic"
 	"syscall"
 	"testing"
@@ -28,6 +29,7 @@ func (r Row) VerifyHTTP(t *testing.T, url string, mock http.Handler) {
 			p.refuses.Store(true)
 			p.hangsUp.Store(true)
 		}
+		s.Heal = p.heal
 		return s
 	})
 }
@@ -50,6 +52,16 @@ type pipes struct {
 	silent  atomic.Bool // requests get no reply
 	hangsUp atomic.Bool // a request closes its connection
 	refuses atomic.Bool // dials fail
+	conns   sync.Map    // of net.Conn, at the mock's end
+}
+
+func (p *pipes) heal() {
+	p.silent.Store(false)
+	p.hangsUp.Store(false)
+	p.refuses.Store(false)
+	for conn := range p.conns.Range {
+		_ = conn.(net.Conn).Close()
+	}
 }
 
 func (p *pipes) open(t *testing.T, url string) *locker.Client {
@@ -67,6 +79,7 @@ func (p *pipes) dial(context.Context, string, string) (net.Conn, error) {
 		return nil, &net.OpError{Op: "dial", Net: "tcp", Err: syscall.ECONNREFUSED}
 	}
 	near, far := net.Pipe()
+	p.conns.Store(far, nil)
 	go p.serve(far)
 	return near, nil
 }

@@ -1,5 +1,4 @@
-// Package outagetest checks a backend against the table "How long a call can take" in
-// docs/guarantees.md.
+// Package outagetest checks a backend against "How long a call can take" in docs/guarantees.md.
 package outagetest
 
 import (
@@ -7,15 +6,12 @@ import (
 	"crypto/rand"
 	"errors"
 	"fmt"
-	"os"
-	"path/filepath"
-	"strings"
+	"slices"
 	"sync"
 	"testing"
 	"time"
 
 	"github.com/locker/locker"
-	"github.com/locker/locker/internal/servertest"
 )
 
 // A Subject is a client whose server can fail.
@@ -25,114 +21,189 @@ type Subject struct {
 
 	Freeze func() // makes all connections silent, including new ones
 	Refuse func() // closes all connections, and refuses new ones
+	Heal   func() // ends either fault, and closes the connections that it has affected
 }
 
-// A Row is a backend's row in the table.
+// A Row names a kind of backend.
 type Row struct {
-	Root  string        // the path of the repository
-	Name  string        // the first cell
+	Root  string        // unused; released tests set it
+	Name  string        // a key of rows
 	Slack time.Duration // how much longer a call may take in the test
 }
 
-// A column is a call that meets an outage. Its function calls begin to start the outage.
-type column struct {
-	name string
-	call func(ctx context.Context, s Subject, key string, begin func()) error
+// A trial is one call that meets an outage.
+type trial struct {
+	Subject
+	slack time.Duration
+	key   string
+	fault func()
+	want  span
 }
 
-var columns = []column{{"Acquire", try}, {"a waiter", standBy}, {"Release", release}, {"Inspect", inspect}}
-
-// Verify makes the calls of all cells at once, each on a new Subject. It leaves out those that take a
-// minute, which the backend must test in fake time.
+// Verify makes all calls at once, each on a new Subject.
 func (r Row) Verify(t *testing.T, open func() Subject) {
 	t.Helper()
+	row, ok := rows[r.Name]
+	if !ok {
+		t.Fatalf("no limits for %q", r.Name)
+	}
+	var trials []func()
+	add := func(name string, silent bool, want span, run func(trial, context.Context) error) {
+		if want == (span{}) {
+			return
+		}
+		s := open()
+		tr, state := trial{Subject: s, slack: r.Slack, key: rand.Text(), fault: s.Refuse, want: want}, "refusing"
+		if silent {
+			tr.fault, state = s.Freeze, "silent"
+		}
+		trials = append(trials, func() {
+			ctx, cancel := context.WithCancel(t.Context()) // a deadline would make Redis more patient
+			defer cancel()
+			defer time.AfterFunc(time.Minute, cancel).Stop()
+			if err := run(tr, ctx); err != nil {
+				t.Errorf("%s on a %s server: %v", name, state, err)
+			}
+		})
+	}
+	for silent, want := range map[bool]limits{true: row.silent, false: row.refusing} {
+		add("Acquire", silent, want.acquire, trial.acquire)
+		add("a waiter", silent, want.waiter, trial.waiter)
+		add("Release", silent, want.release, trial.release)
+		add("Inspect", silent, want.inspect, trial.inspect)
+		add("a handler", silent, handler, trial.handler)
+		add("late calls", silent, want.late, trial.lateCalls)
+	}
+
 	var running sync.WaitGroup
-	defer running.Wait()
-	for i, cell := range r.cells(t) {
-		var silent, refusing int
-		_, err := fmt.Sscanf(cell, "%d / %d", &silent, &refusing)
-		servertest.Must(t, err)
-		start := func(s Subject, state string, fault func(), seconds int) {
-			running.Go(func() {
-				limit := time.Duration(seconds)*time.Second + r.Slack
-				if err := columns[i].failsWithin(t.Context(), s, fault, limit); err != nil {
-					t.Errorf("%s on a %s server: %v", columns[i].name, state, err)
-				}
-			})
-		}
-		if silent < 60 {
-			first, second := open(), open()
-			start(first, "silent", first.Freeze, silent)
-			start(second, "refusing", second.Refuse, refusing)
-		}
+	for _, run := range trials {
+		running.Go(run)
 	}
+	running.Wait()
 }
 
-// cells returns the row's text for each of the columns.
-func (r Row) cells(t *testing.T) []string {
-	t.Helper()
-	page, err := os.ReadFile(filepath.Join(r.Root, "docs", "guarantees.md"))
-	servertest.Must(t, err)
-	_, section, _ := strings.Cut(string(page), "## How long a call can take")
-	_, rest, found := strings.Cut(section, "\n| "+r.Name+" |")
-	if !found {
-		t.Fatalf("the table has no row %q", r.Name)
-	}
-	return strings.Split(rest, "|")[:len(columns)]
-}
-
-// failsWithin returns nil if the call fails by itself within limit of the fault.
-func (c column) failsWithin(ctx context.Context, s Subject, fault func(), limit time.Duration) error {
-	ctx, cancel := context.WithCancel(ctx) // a deadline would make some backends more patient
-	defer cancel()
-	begun := make(chan *time.Timer, 1)
-	err := c.call(ctx, s, rand.Text(), func() {
-		begun <- time.AfterFunc(limit, cancel)
-		fault()
-	})
-	if len(begun) == 0 {
-		return fmt.Errorf("it ended before the outage: %w", err)
-	}
-	if inTime := (<-begun).Stop(); !inTime {
-		return fmt.Errorf("it took more than %v: %w", limit, err)
-	}
+// judge checks the result of a call that has met the outage since began.
+func (tr trial) judge(began time.Time, err error) error {
 	if !errors.Is(err, locker.ErrUnavailable) {
 		return fmt.Errorf("its result is not an outage: %w", err)
+	}
+	return tr.want.check(time.Since(began), tr.slack)
+}
+
+// begin starts the outage, and returns when it did.
+func (tr trial) begin() time.Time {
+	began := time.Now()
+	tr.fault()
+	return began
+}
+
+func nothing(context.Context, *locker.Lock) error { return nil }
+
+func (tr trial) try(ctx context.Context) error {
+	return tr.Client.Do(ctx, rand.Text(), nothing, locker.WithNoWait())
+}
+
+func (tr trial) acquire(ctx context.Context) error {
+	began := tr.begin()
+	return tr.judge(began, tr.try(ctx))
+}
+
+func (tr trial) waiter(ctx context.Context) error {
+	if _, err := tr.Rival.Acquire(ctx, tr.key); err != nil {
+		return err
+	}
+	began := make(chan time.Time, 1)
+	defer time.AfterFunc(time.Second, func() { began <- tr.begin() }).Stop() // it has found the key held by then
+	_, err := tr.Client.Acquire(ctx, tr.key)
+	return tr.judge(<-began, err)
+}
+
+func (tr trial) release(ctx context.Context) error {
+	lock, err := tr.Client.Acquire(ctx, tr.key)
+	if err != nil {
+		return err
+	}
+	began := tr.begin()
+	err = lock.Release(ctx)
+	if tr.freesOnDisconnect() && (err == nil || errors.Is(err, locker.ErrLost)) {
+		return nil // the outage has freed the lock, so those results are right too
+	}
+	return tr.judge(began, err)
+}
+
+func (tr trial) freesOnDisconnect() bool {
+	return tr.Client.Locker().Capabilities().EarlyFree&locker.EarlyFreeDisconnect != 0
+}
+
+func (tr trial) inspect(ctx context.Context) error {
+	began := tr.begin()
+	_, err := tr.Client.Inspect(ctx, tr.key)
+	return tr.judge(began, err)
+}
+
+const handlerTime = 2 * time.Second
+
+// handler checks that Do returns when its context ends, and that its release still gets through.
+func (tr trial) handler(ctx context.Context) error {
+	began := time.Now()
+	request, cancel := context.WithTimeout(ctx, handlerTime)
+	defer cancel()
+	err := tr.Client.Do(request, tr.key, func(context.Context, *locker.Lock) error {
+		tr.fault()
+		return nil
+	}, locker.WithTTL(time.Minute))
+	took := time.Since(began)
+	if tr.freesOnDisconnect() { // the outage may have ended the lock, and the call with it
+		tr.want.least = 0
+		if errors.Is(err, locker.ErrLost) {
+			err = nil
+		}
+	}
+	if err := errors.Join(err, tr.want.check(took, tr.slack)); err != nil {
+		return err
+	}
+	tr.Heal()
+	if err := tr.Rival.Do(ctx, tr.key, nothing, locker.WithWait(15*time.Second)); err != nil {
+		return fmt.Errorf("its release did not get through: %w", err)
 	}
 	return nil
 }
 
-func try(ctx context.Context, s Subject, key string, begin func()) error {
-	begin()
-	_, err := s.Client.Acquire(ctx, key, locker.WithNoWait())
-	return err
-}
+// knownAfter leaves time for a probe to fail after the longest routine event.
+const knownAfter = 20 * time.Second
 
-func standBy(ctx context.Context, s Subject, key string, begin func()) error {
-	if _, err := s.Rival.Acquire(ctx, key); err != nil {
+// lateCalls checks the calls that begin in an outage which only one earlier call has met, and then the
+// first call after it.
+func (tr trial) lateCalls(ctx context.Context) error {
+	began := tr.begin()
+	_ = tr.try(ctx) // acquire judges that one
+	time.Sleep(knownAfter - time.Since(began))
+
+	inspect := func(ctx context.Context) error {
+		_, err := tr.Client.Inspect(ctx, tr.key)
 		return err
 	}
-	defer time.AfterFunc(time.Second, begin).Stop() // it has found the key held by then
-	_, err := s.Client.Acquire(ctx, key)
-	return err
-}
-
-func release(ctx context.Context, s Subject, key string, begin func()) error {
-	lock, err := s.Client.Acquire(ctx, key)
-	if err != nil {
+	wait := func(ctx context.Context) error { return tr.Client.Do(ctx, tr.key, nothing) }
+	var times []time.Duration
+	for i, call := range []func(context.Context) error{tr.try, tr.Client.Ping, inspect, wait} {
+		began := time.Now()
+		err := call(ctx)
+		if !errors.Is(err, locker.ErrUnavailable) || errors.Is(err, context.Canceled) {
+			return fmt.Errorf("the result of call %d is not just an outage: %w", i, err)
+		}
+		times = append(times, time.Since(began))
+	}
+	if err := errors.Join(tr.want.check(slices.Min(times), 0), tr.want.check(slices.Max(times), tr.slack)); err != nil {
 		return err
 	}
-	begin()
-	err = lock.Release(ctx)
-	endsWithConnection := s.Client.Locker().Capabilities().EarlyFree&locker.EarlyFreeDisconnect != 0
-	if endsWithConnection && (err == nil || errors.Is(err, locker.ErrLost)) {
-		return locker.ErrUnavailable // the outage has freed the lock, so those results are right too
+
+	tr.Heal()
+	time.Sleep(recoveryTime)
+	if err := tr.try(ctx); err != nil {
+		return fmt.Errorf("after the outage: %w", err)
 	}
-	return err
+	return nil
 }
 
-func inspect(ctx context.Context, s Subject, key string, begin func()) error {
-	begin()
-	_, err := s.Client.Inspect(ctx, key)
-	return err
-}
+// recoveryTime lets a backend that spaces its dials make the next.
+const recoveryTime = 500 * time.Millisecond

@@ -9,7 +9,7 @@ import (
 	"github.com/locker/locker/internal/servertest/outagetest"
 )
 
-// outageRows names the backends' rows in docs/guarantees.md.
+// outageRows names the backends' limits in package outagetest.
 var outageRows = map[string]string{
 	"redis":          "Redis, Redlock",
 	"redlock":        "Redis, Redlock",
@@ -38,7 +38,7 @@ func playOutages(t *testing.T, b backend) {
 	d := b.start(t, false)
 	d.openRival(t)
 	var networks []*network
-	row := outagetest.Row{Root: "../../..", Name: outageRows[b.name], Slack: 5 * time.Second}
+	row := outagetest.Row{Name: outageRows[b.name], Slack: 600 * time.Millisecond}
 	row.Verify(t, func() outagetest.Subject {
 		s := newScene(t, subject{deployment: d})
 		networks = append(networks, s.net)
@@ -47,6 +47,7 @@ func playOutages(t *testing.T, b backend) {
 			Rival:  d.rival,
 			Freeze: func() { s.net.freeze(anyAddress) },
 			Refuse: func() { s.net.refuseAll() },
+			Heal:   s.net.heal,
 		}
 	})
 	for _, n := range networks {

@@ -3,20 +3,12 @@ package compat
 // outdated lists the released tests that may fail on the working tree, each with the reason. Some of
 // them depend on a random order, and do not fail every time.
 var outdated = map[*release]map[string]string{
-	release3: {
-		"locker.TestNoWaitIgnoresAnEarlierScan":       doubtedInspector,
-		"locker.TestPermitGrantedDuringAnOfferIsKept": doubtedInspector,
-		"etcdbackend.TestFullDatabase":                fullEtcd,
-		"kubebackend.TestInPod":                       emptyCA,
-	},
 	release4: {
 		"job.TestSkipAtABoundaryWarns": "that warning comes with the next run, once the skip is known to have cost one",
 		"etcdbackend.TestFullDatabase": fullEtcd,
 		"kubebackend.TestInPod":        emptyCA,
 	},
 }
-
-const doubtedInspector = "its Inspector has no InspectsFor, so the Client also tries the slots that it reports as held"
 
 const fullEtcd = "a full database is an outage, and not a configuration error"
 

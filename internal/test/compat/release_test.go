@@ -30,7 +30,8 @@ var (
 	release2 = &release{commit: "ccbf24b84ae84ecae7135206dc63c6c8edb16780", format: 2, tags: "noshared"}
 	release3 = &release{commit: "6cd1220f0a28308bdf2562c610075c8566159ee6", format: 3}
 	release4 = &release{commit: "aa30b7e540092d7d8afc8d558b750a5524aaa62f", format: 4}
-	releases = []*release{release1, release2, release3, release4}
+	release5 = &release{commit: "6ed6cea03965abffb9020cdfce44926808089a03", format: 5}
+	releases = []*release{release1, release2, release3, release4, release5}
 )
 
 func (r *release) String() string { return r.commit[:7] }

@@ -42,7 +42,20 @@ var tradeoffs = []tradeoff{
 		release4, `^alone/(polling|wrapped)/.*try,permits`, throughput,
 		"goroutines that cut each other's pauses short make several; aa30b7e made none, and shut other processes out",
 	},
+	{
+		release4, `^outage/redis/long/first$`, waitingTime,
+		"the first calls wait a second for a restart; aa30b7e failed every call in a brief refusal",
+	},
+	{
+		release4, `^outage/etcd/long/last$`, successes, lateCalls,
+	},
+	{
+		release5, `^outage/(redis|etcd)/long/last$`, successes, lateCalls,
+	},
 }
+
+const lateCalls = "a call that begins late in a long outage fails at once, even if the server is about to return; " +
+	"a caller that waited could not go on without its lock"
 
 func isTradeoff(r *release, name string, m measure) bool {
 	return slices.ContainsFunc(tradeoffs, func(t tradeoff) bool {

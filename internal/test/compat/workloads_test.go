@@ -19,12 +19,12 @@ import (
 
 var workloads = flag.String("workloads", "", "limits TestWorkloads to names that match, such as rival/polling")
 
-// TestWorkloads runs the same workloads on the last two releases and on the working tree. The working
-// tree must not be clearly worse than either, except as listed in [tradeoffs].
+// TestWorkloads runs the same workloads on the last three releases and on the working tree. The working
+// tree must not be clearly worse than any, except as listed in [tradeoffs].
 func TestWorkloads(t *testing.T) {
 	servertest.Long(t)
 	watchSources(t)
-	compared := releases[len(releases)-2:]
+	compared := releases[len(releases)-3:]
 	programs := []string{build(t, repoRoot, "./internal/test/compat/workload/cmd")}
 	for _, r := range compared {
 		programs = append(programs, r.buildWith(t, "workload"))
@@ -78,6 +78,7 @@ const (
 	errorClasses measure = "the classes of errors"
 	requests     measure = "requests per call"
 	logLines     measure = "lines logged"
+	waitingTime  measure = "the time that a call takes"
 )
 
 // regressions returns the measures in which a workload has become clearly worse.

@@ -42,6 +42,8 @@ type Request struct {
 	Shared   bool
 	Token    uint64
 	Value    string
+	Work     time.Duration
+	Timeout  time.Duration
 }
 
 // Reply holds the results of all methods.
@@ -76,6 +78,20 @@ func (p *Peer) Open(req Request, reply *Reply) error {
 	p.client, p.guardURL = client, req.GuardURL
 	reply.Capabilities = client.Locker().Capabilities()
 	return nil
+}
+
+// Do holds Key for Work. Its context ends after Timeout, unless that is zero.
+func (p *Peer) Do(req Request, _ *Reply) error {
+	ctx := context.Background()
+	if req.Timeout > 0 {
+		var cancel context.CancelFunc
+		ctx, cancel = context.WithTimeout(ctx, req.Timeout)
+		defer cancel()
+	}
+	return sentinel(p.client.Do(ctx, req.Key, func(context.Context, *locker.Lock) error {
+		<-time.After(req.Work)
+		return nil
+	}))
 }
 
 // Acquire takes Key, keeps it renewed and returns its token.

@@ -5,6 +5,8 @@ import (
 	"errors"
 	"fmt"
 	"log"
+	"net/http"
+	"net/http/httptest"
 	"time"
 
 	"github.com/locker/locker"
@@ -33,6 +35,51 @@ func ExampleClient_Ping() {
 	// Output:
 	// outage: true
 	// <nil>
+}
+
+func ExampleClient_Do_handler() {
+	store, client := newExampleClient()
+	defer client.Close()
+	shipOrder := func(context.Context, *locker.Lock) error { return nil }
+
+	mux := http.NewServeMux()
+	mux.HandleFunc("POST /orders/{id}", func(w http.ResponseWriter, r *http.Request) {
+		ctx, cancel := context.WithTimeout(r.Context(), 2*time.Second)
+		defer cancel()
+		err := client.Do(ctx, "order/"+r.PathValue("id"), shipOrder, locker.WithNoWait())
+		switch {
+		case err == nil:
+			w.WriteHeader(http.StatusNoContent)
+		case errors.Is(err, locker.ErrLost): // the work may have run beside another request's
+			http.Error(w, "check the order before you retry", http.StatusInternalServerError)
+		case errors.Is(err, locker.ErrHeld):
+			http.Error(w, "the order is busy", http.StatusConflict)
+		case errors.Is(err, locker.ErrUnavailable), errors.Is(err, locker.ErrClosed):
+			http.Error(w, "try again later", http.StatusServiceUnavailable)
+		case errors.Is(err, context.DeadlineExceeded):
+			http.Error(w, "timed out", http.StatusGatewayTimeout)
+		default:
+			http.Error(w, "internal error", http.StatusInternalServerError)
+		}
+	})
+	post := func(path string) int {
+		w := httptest.NewRecorder()
+		mux.ServeHTTP(w, httptest.NewRequestWithContext(context.Background(), http.MethodPost, path, nil))
+		return w.Code
+	}
+
+	fmt.Println("free:", post("/orders/7"))
+	if _, err := client.Acquire(context.Background(), "order/7"); err != nil {
+		log.Fatal(err)
+	}
+	fmt.Println("held:", post("/orders/7"))
+	store.SetAvailable(false)
+	defer store.SetAvailable(true)
+	fmt.Println("outage:", post("/orders/8"))
+	// Output:
+	// free: 204
+	// held: 409
+	// outage: 503
 }
 
 func ExampleClient_Shutdown() {

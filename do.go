@@ -52,8 +52,9 @@ func (e *DoError) Unwrap() []error {
 //   - A *DoError that matches ErrLost, if the lock was lost, even if work returned nil.
 //     The compensation has then run once.
 //
-// Do waits for the release until ctx is done, but at least for a second. After that the release goes on
-// in the background, and Close and Shutdown wait for it. [WithReleaseTimeout] makes Do wait instead.
+// Once ctx is done, Do stops waiting for a release that has taken more than a second, unless
+// [WithReleaseTimeout] is set. The release goes on in the background, and Close and Shutdown wait for it.
+// If it then finds the lock gone, that is only logged.
 //
 // Canceling ctx is not a loss. If work panics, the lock is released and the panic continues.
 func (c *Client) Do(ctx context.Context, key string, work func(ctx context.Context, lock *Lock) error, opts ...DoOption) error {

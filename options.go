@@ -42,7 +42,7 @@ type settings struct {
 	warn           func(*Lock)
 	releaseTimeout time.Duration
 	stallTimeout   time.Duration // replaces releaseTimeout while the server is silent, if it is longer
-	awaitsRelease  bool          // WithReleaseTimeout is set, so Do waits for that long even if ctx is done
+	awaitsRelease  bool          // set by WithReleaseTimeout: Do waits for its release even if ctx is done
 	keepTicket     time.Duration // 0: DoAttached releases the lock after a failure too
 	margin         time.Duration // 0: only the allowance for clock drift
 	connectWait    time.Duration

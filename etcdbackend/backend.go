@@ -231,6 +231,7 @@ func (b *Backend) doNew(ctx context.Context, op, key string, body func(context.C
 
 // probe is the Probe of b.outages.
 func (b *Backend) probe(ctx context.Context) error {
+	_ = b.conn.Redial(ctx) // the read waits for the connection, and reports why there is none
 	_, _, err := b.queues.Holders(ctx, outage.ProbeKey)
 	return err
 }

@@ -102,7 +102,9 @@ func (c *core) trackOutages(inspect inspectFunc, failover bool) {
 			return err
 		},
 		Routine: func(err error) time.Duration {
-			if transport.IsUnreachable(err) && !failover {
+			// A Redlock's error can name one server that is down and another that has only paused.
+			onlyRefused := transport.IsUnreachable(err) && !errors.Is(err, transport.ErrTimeout)
+			if onlyRefused && !failover {
 				return outage.Restart
 			}
 			return outage.Pause

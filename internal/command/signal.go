@@ -58,8 +58,9 @@ func (j *job) handleSignals(interrupt func(error)) (stop func()) {
 // Docker kills it after ten seconds.
 const releaseAfterSignal = 5 * time.Second
 
-// limitRelease is called when the release begins. If the run has been told to end, or is before stop is
-// called, it ends the release after releaseAfterSignal by closing l. The exit status stays the command's.
+// limitRelease is called when the release begins, and stop when it has ended. If a fatal signal arrives
+// before or during the release, it closes l once the release has taken releaseAfterSignal. The exit status
+// stays the command's.
 func (j *job) limitRelease(l locker.Locker) (stop func()) {
 	deadline := time.Now().Add(releaseAfterSignal)
 	return background(func(ctx context.Context) {

@@ -69,7 +69,7 @@ type outage struct {
 // A call is what the context of [Tracker.Do] carries.
 type call struct {
 	tracker *Tracker
-	known   *outage // nil unless one was known when the call began
+	known   *outage // the one that was known when the call began, or that it probes; otherwise nil
 }
 
 type callKey struct{}
@@ -120,7 +120,8 @@ func (t *Tracker) knownOutage() *outage {
 	return t.current
 }
 
-// Known reports whether ctx's call began in a known outage that has not ended. It must then not retry.
+// Known reports whether ctx's call must not retry: it began in a known outage that has not ended, or it
+// is a probe.
 func Known(ctx context.Context) bool {
 	c, _ := ctx.Value(callKey{}).(call)
 	return c.known != nil && !c.known.ended.Load()

@@ -21,7 +21,8 @@ func (l *Lock) startCleanup() {
 // cleanUp releases the lease of a lock in stateCleaning. No caller waits for the result, so it is
 // only logged.
 func (l *Lock) cleanUp(ctx context.Context) {
-	err := l.stopRenewals(ctx)
+	deadline, _ := ctx.Deadline()
+	err := l.stopRenewals(deadline)
 	if err == nil {
 		err = l.client.releaseLease(ctx, l.lease, l.settings)
 	}

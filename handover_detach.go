@@ -84,7 +84,7 @@ func (l *Lock) transferTo(ctx context.Context, to Request, wait time.Duration) (
 	tries := l.settings.newAttempts(wait, time.Until(l.Deadline()))
 	ctx, cancel := context.WithDeadline(context.WithoutCancel(ctx), tries.deadline)
 	defer cancel()
-	if err := l.stopRenewals(ctx); err != nil {
+	if err := l.stopRenewals(tries.deadline); err != nil {
 		return 0, err
 	}
 	err = repeatTransfer(ctx, tries, func(ctx context.Context) error {

@@ -109,6 +109,13 @@ func (l *Lock) Deadline() time.Time {
 	return l.validity.deadline
 }
 
+// lastDeadline is Deadline for a lock that has ended. It saves a system call, which reads the clock.
+func (l *Lock) lastDeadline() time.Time {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return l.validity.deadline
+}
+
 // Err returns nil while the lock is valid, a *LostError after a loss, and ErrReleased after Release.
 // It returns ErrClosed for a lock that is still held when [Client.Shutdown] times out.
 //

@@ -88,12 +88,12 @@ func (l *Lock) endOnce(wait context.Context, work error, dispose func() error) e
 // or else releases it at the server.
 func (l *Lock) giveUp(ctx context.Context, minHold time.Duration) error {
 	ctx = context.WithoutCancel(ctx)
-	tries := l.settings.newAttempts(0, time.Until(l.Deadline()))
-	bounded, cancel := context.WithDeadline(ctx, tries.retryUntil)
-	defer cancel()
-	err := l.stopRenewals(bounded)
+	tries := l.settings.newAttempts(0, time.Until(l.lastDeadline()))
+	err := l.stopRenewals(tries.retryUntil)
 	renewalsStopped := err == nil
 	if minHold > 0 {
+		bounded, cancel := context.WithDeadline(ctx, tries.retryUntil)
+		defer cancel()
 		kept := l.keepFor(bounded, minHold, renewalsStopped)
 		if kept {
 			return nil
@@ -136,8 +136,8 @@ func (l *Lock) explainMissingLease() error {
 	return &LostError{Key: l.lease.Key, Token: l.lease.Token, Reason: ReasonTaken}
 }
 
-// stopRenewals ends the lock's renewals and waits for those in flight to return.
-func (l *Lock) stopRenewals(ctx context.Context) error {
+// stopRenewals ends the lock's renewals and waits for those in flight to return, until deadline.
+func (l *Lock) stopRenewals(deadline time.Time) error {
 	idle := l.client.renewer.Remove(&l.entry)
 	if idle == nil {
 		return nil
@@ -145,8 +145,8 @@ func (l *Lock) stopRenewals(ctx context.Context) error {
 	select {
 	case <-idle:
 		return nil
-	case <-ctx.Done():
-		return fmt.Errorf("a canceled renewal did not return: %w", ctx.Err())
+	case <-time.After(time.Until(deadline)):
+		return fmt.Errorf("a canceled renewal did not return: %w", context.DeadlineExceeded)
 	}
 }
 

@@ -105,7 +105,15 @@ func (p Position) Next() bool { return p.Ahead.Key == p.Holder.Key }
 //	else:                           read the whole queue, because an earlier copy has put t
 //
 // A writer with onlyIfFree reads only the first entry in both else cases.
+//
+// The last case is rare, but every join would pay for encoding, checking and logging its read. So the
+// transaction leaves it out at first, and is sent again with it if need be.
 func (s *Store) Join(ctx context.Context, t *Ticket, onlyIfFree bool) (Position, error) {
+	return s.join(ctx, t, onlyIfFree, nil)
+}
+
+// join implements Join. IfPresent holds the operations of the last case.
+func (s *Store) join(ctx context.Context, t *Ticket, onlyIfFree bool, ifPresent []clientv3.Op) (Position, error) {
 	queue := s.layout.queue(t.Lock)
 	rivals := s.layout.rivals(t.Entry)
 	put := t.put()
@@ -118,8 +126,9 @@ func (s *Store) Join(ctx context.Context, t *Ticket, onlyIfFree bool) (Position,
 		enter = append(enter, put)
 	}
 	busy := enter[0] // enough for a writer that does not wait: it is either first or refused
-	if !onlyIfFree || t.Shared {
-		busy = clientv3.OpTxn([]clientv3.Cmp{absent(t.Key)}, enter, []clientv3.Op{clientv3.OpGet(queue, inOrder()...)})
+	nested := !onlyIfFree || t.Shared
+	if nested {
+		busy = clientv3.OpTxn([]clientv3.Cmp{absent(t.Key)}, enter, ifPresent)
 	}
 	resp, copies, err := s.commit(ctx, s.conn.Writes, func(txn clientv3.Txn) clientv3.Txn {
 		return txn.If(free...).Then(put).Else(busy)
@@ -127,6 +136,10 @@ func (s *Store) Join(ctx context.Context, t *Ticket, onlyIfFree bool) (Position,
 	t.joins += copies
 	if err != nil {
 		return Position{}, err
+	}
+	present := nested && !resp.Succeeded && !nestedSucceeded(resp)
+	if present && ifPresent == nil {
+		return s.join(ctx, t, onlyIfFree, []clientv3.Op{clientv3.OpGet(queue, inOrder()...)})
 	}
 	queuedBehind := !onlyIfFree && nestedSucceeded(resp)
 	if resp.Succeeded || queuedBehind {

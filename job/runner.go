@@ -10,13 +10,6 @@ import (
 
 	"github.com/locker/locker"
 	"github.com/locker/locker/internal/locklog"
-	"github.com/locker/locker/internal/pace"
-)
-
-// Limits on one access to the record.
-const (
-	attemptTimeout = 5 * time.Second
-	retryTimeout   = time.Minute
 )
 
 // takeoverGap is how far a run advances the record's sequence number when it takes over from a run
@@ -34,10 +27,11 @@ type runner struct {
 	succeeded bool // a success has been recorded
 	skipped   bool // the period was not admitted
 
-	mu     sync.Mutex // guards the rest while Recover or Work runs
-	state  state
-	seq    uint64
-	unsure bool // the stored checkpoint may differ from the one in state
+	mu       sync.Mutex // guards the rest while Recover or Work runs
+	state    state
+	seq      uint64
+	unsure   bool // the stored checkpoint may differ from the one in state
+	workDone bool // Work has succeeded
 }
 
 var errPanic = errors.New("the function panicked or ended its goroutine")
@@ -84,7 +78,8 @@ func (r *runner) run(ctx context.Context, lock *locker.Lock) error {
 	run := r.newRun(previous, r.period)
 	run.Resume = r.state.resume(r.period, r.job)
 	return r.call(ctx, r.job.Work, run, func(result error) error {
-		if result == nil && r.job.KeepCheckpoint {
+		r.workDone = result == nil
+		if r.workDone && r.job.KeepCheckpoint {
 			if err := r.refresh(context.WithoutCancel(ctx)); err != nil {
 				return r.job.fail(fmt.Errorf("the work succeeded, but that was not recorded: %w", err))
 			}
@@ -280,44 +275,4 @@ func (r *runner) write(ctx context.Context) error {
 	}
 	r.unsure = err != nil
 	return err
-}
-
-// recordBackoff spaces the attempts to reach a record during an outage.
-var recordBackoff = pace.Backoff{Min: 100 * time.Millisecond, Max: 2 * time.Second}
-
-// withoutRetries returns a context with which retry makes one attempt.
-func withoutRetries(ctx context.Context) context.Context {
-	ctx, cancel := context.WithCancel(ctx)
-	cancel()
-	return ctx
-}
-
-// retry calls access once, and again during an outage while ctx is not done and the lock is valid.
-func (r *runner) retry(ctx context.Context, access func(context.Context) error) error {
-	waiting, stop := context.WithTimeout(ctx, retryTimeout)
-	defer stop()
-	var outage error
-	for retry := 0; ; retry++ {
-		attempt, cancel := context.WithTimeout(context.WithoutCancel(ctx), attemptTimeout)
-		err := access(attempt)
-		cancel()
-		if errors.Is(err, context.DeadlineExceeded) && !errors.Is(err, locker.ErrUnavailable) {
-			err = fmt.Errorf("%w: %w", locker.ErrUnavailable, err)
-		}
-		if errors.Is(err, locker.ErrStaleToken) && outage != nil { // the earlier attempt may have taken effect
-			return fmt.Errorf("%w, after: %w", err, outage)
-		}
-		if !errors.Is(err, locker.ErrUnavailable) {
-			return err
-		}
-		outage = err
-		timer := time.NewTimer(pace.Jitter(recordBackoff.Delay(retry)))
-		select {
-		case <-timer.C:
-		case <-waiting.Done():
-			return err
-		case <-r.lock.Done():
-			return err
-		}
-	}
 }

@@ -1,0 +1,87 @@
+package job
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io/fs"
+	"time"
+
+	"github.com/locker/locker"
+	"github.com/locker/locker/internal/pace"
+)
+
+// Limits on one access to the record.
+const (
+	attemptTimeout = 5 * time.Second
+	retryTimeout   = time.Minute
+)
+
+// recordBackoff spaces the attempts to reach a record during an outage.
+var recordBackoff = pace.Backoff{Min: 100 * time.Millisecond, Max: 2 * time.Second}
+
+// withoutRetries returns a context with which retry makes one attempt.
+func withoutRetries(ctx context.Context) context.Context {
+	ctx, cancel := context.WithCancel(ctx)
+	cancel()
+	return ctx
+}
+
+// retry calls access once, and again after a retryable error while ctx is not done and the lock is valid.
+func (r *runner) retry(ctx context.Context, access func(context.Context) error) error {
+	waiting, stop := context.WithTimeout(ctx, retryTimeout)
+	defer stop()
+	var outage error
+	for retry := 0; ; retry++ {
+		attempt, cancel := context.WithTimeout(context.WithoutCancel(ctx), attemptTimeout)
+		err := access(attempt)
+		cancel()
+		if errors.Is(err, context.DeadlineExceeded) && !errors.Is(err, locker.ErrUnavailable) {
+			err = fmt.Errorf("%w: %w", locker.ErrUnavailable, err)
+		}
+		if errors.Is(err, locker.ErrStaleToken) && outage != nil { // the earlier attempt may have taken effect
+			return fmt.Errorf("%w, after: %w", err, outage)
+		}
+		if err == nil || !r.retryable(err) {
+			return err
+		}
+		outage = err
+		timer := time.NewTimer(pace.Jitter(recordBackoff.Delay(retry)))
+		select {
+		case <-timer.C:
+		case <-waiting.Done():
+			return err
+		case <-r.lock.Done():
+			return err
+		}
+	}
+}
+
+// retryable reports whether an access that has failed with err should be repeated.
+//
+// An unknown error can be a mistake in the configuration, which should fail promptly, or an outage in
+// a proxy's own words. Once the work has succeeded, giving up would make it run again, so the error
+// is then taken for an outage.
+func (r *runner) retryable(err error) bool {
+	if errors.Is(err, locker.ErrUnavailable) {
+		return true
+	}
+	return r.workDone && !isPermanent(err)
+}
+
+// permanentError is implemented by the errors with which backends report a missing permission or table.
+type permanentError interface {
+	error
+	Permanent() bool
+}
+
+// isPermanent reports whether err is a refusal that is certain to last.
+func isPermanent(err error) bool {
+	for _, refusal := range []error{locker.ErrStaleToken, locker.ErrClosed, errors.ErrUnsupported, fs.ErrPermission} {
+		if errors.Is(err, refusal) {
+			return true
+		}
+	}
+	refusal, ok := errors.AsType[permanentError](err)
+	return ok && refusal.Permanent()
+}

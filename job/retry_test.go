@@ -1,0 +1,84 @@
+package job_test
+
+import (
+	"context"
+	"errors"
+	"io/fs"
+	"testing"
+	"time"
+
+	"github.com/locker/locker"
+	"github.com/locker/locker/internal/backend"
+	"github.com/locker/locker/job"
+)
+
+var errUnknown = errors.New("the proxy has a problem")
+
+// failWrites makes the host's writes fail with err for a while.
+func (h *host) failWrites(err error, d time.Duration) {
+	end := time.Now().Add(d)
+	h.intercept = func(write func() error) error {
+		if time.Now().Before(end) {
+			return err
+		}
+		return write()
+	}
+}
+
+func TestSuccessIsRecordedAfterUnknownErrors(t *testing.T) {
+	onSite(t, func(t *testing.T, s *site) {
+		s.do(job.Job{Period: "1", Work: func(context.Context, *job.Run) error {
+			s.host.failWrites(errUnknown, 40*time.Second)
+			return nil
+		}}, nil)
+		s.do(job.Job{Period: "1", Work: fail}, job.ErrSucceeded)
+		equal(t, "outcome", s.status().Last.Outcome, job.Succeeded)
+	})
+}
+
+func TestRetriesOfASuccessEnd(t *testing.T) {
+	for name, c := range map[string]struct {
+		err      error
+		loseLock bool
+		within   time.Duration
+	}{
+		"unknown error":    {err: errUnknown, within: time.Minute},
+		"lost lock":        {err: errUnknown, loseLock: true, within: 15 * time.Second},
+		"stale token":      {err: locker.ErrStaleToken},
+		"closed":           {err: locker.ErrClosed},
+		"unsupported":      {err: errors.ErrUnsupported},
+		"file permission":  {err: fs.ErrPermission},
+		"missing grant":    {err: backend.Setup(errUnknown)},
+		"denied by an ACL": {err: backend.Permanent(errUnknown)},
+	} {
+		t.Run(name, func(t *testing.T) {
+			onSite(t, func(t *testing.T, s *site) {
+				began := time.Now()
+				s.do(job.Job{Work: func(context.Context, *job.Run) error {
+					s.host.failWrites(c.err, time.Hour)
+					if c.loseLock {
+						time.AfterFunc(time.Second, func() { s.store.Expire(key) })
+					}
+					return nil
+				}}, c.err)
+				if took := time.Since(began); took > c.within {
+					t.Errorf("Do took %v, want at most %v", took, c.within)
+				}
+			})
+		})
+	}
+}
+
+func TestUnknownErrorIsPromptUntilTheWorkSucceeds(t *testing.T) {
+	onSite(t, func(t *testing.T, s *site) {
+		began := time.Now()
+		h := newHost(t, s.store, "misconfigured")
+		h.failWrites(errUnknown, time.Hour)
+		equal(t, "Do", job.Job{Key: key, Work: fail}.Do(t.Context(), h.client) != nil, true)
+		s.do(job.Job{Work: func(ctx context.Context, run *job.Run) error {
+			s.host.failWrites(errUnknown, time.Hour)
+			return run.Save(ctx, []byte("a"))
+		}}, errUnknown)
+		equal(t, "time taken", time.Since(began), 0)
+	})
+}

@@ -61,7 +61,15 @@ var mysqlKinds = map[string]pgerr.Kind{
 	"2003": pgerr.Disconnected, // CR_CONN_HOST_ERROR
 	"2006": pgerr.Disconnected, // CR_SERVER_GONE_ERROR
 	"2013": pgerr.Disconnected, // CR_SERVER_LOST
-	"9001": pgerr.Interrupted,  // ProxySQL's own "Max connect timeout reached"
+
+	// From "ProxySQL Error Codes" in its manual, and PROXYSQL_MYSQL_ERR in its source.
+	"9001": pgerr.Interrupted, // ER_PROXYSQL_MAX_CONN_TIMEOUT
+	"9002": pgerr.Interrupted, // ER_PROXYSQL_MAX_CONN_FAILURES
+	"9004": pgerr.Interrupted, // ER_PROXYSQL_OFFLINE_SRV
+	"9005": pgerr.Interrupted, // ER_PROXYSQL_LAGGING_SRV
+
+	// From "Troubleshooting for RDS Proxy" in the Amazon RDS User Guide.
+	"9501": pgerr.Interrupted, // "Timed-out waiting to acquire database connection"
 
 	"1146": pgerr.MissingTable, // ER_NO_SUCH_TABLE
 	"1142": pgerr.Denied,       // ER_TABLEACCESS_DENIED_ERROR
@@ -69,6 +77,10 @@ var mysqlKinds = map[string]pgerr.Kind{
 
 // go-sql-driver/mysql's errors have no method for their number, and this package must not import a driver.
 var mysqlError = regexp.MustCompile(`\bError (\d{4})\b`)
+
+// maxScaleOutage matches MaxScale's reply to a login while it has no server. Its source sends it as
+// ER_INTERNAL_ERROR, and earlier releases as ER_ACCESS_DENIED_ERROR, so the number does not tell.
+var maxScaleOutage = regexp.MustCompile(`Session creation failed|failed to create new session`)
 
 func mysqlNumber(err error) string {
 	if m := mysqlError.FindStringSubmatch(err.Error()); m != nil && pgerr.Code(err) == "" {
@@ -113,6 +125,8 @@ func classify(err error) pgerr.Kind {
 		return pgerr.ReadOnly
 	case errors.Is(err, errDead), strings.HasSuffix(err.Error(), "invalid connection"):
 		return pgerr.Disconnected
+	case mysqlNumber(err) != "" && maxScaleOutage.MatchString(err.Error()):
+		return pgerr.Busy
 	case mysqlNumber(err) != "":
 		return mysqlKinds[mysqlNumber(err)]
 	}
@@ -126,7 +140,7 @@ func explain(err error, table, create string) error {
 		return backend.Setup(fmt.Errorf("%w; have an administrator run: %s; GRANT SELECT, INSERT, UPDATE, DELETE ON %s TO <user>",
 			err, oneLine(create), table))
 	case pgerr.RowSecurity:
-		return fmt.Errorf("%w; %s", err, rowSecurityAdvice(table))
+		return backend.Permanent(fmt.Errorf("%w; %s", err, rowSecurityAdvice(table)))
 	case pgerr.PreparedStatement:
 		return fmt.Errorf("%w; behind a transaction pooler, open the database with default_query_exec_mode=exec", err)
 	default:

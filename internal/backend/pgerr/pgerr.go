@@ -2,11 +2,11 @@
 package pgerr
 
 import (
+	"cmp"
 	"database/sql/driver"
 	"errors"
 	"io"
 	"net"
-	"regexp"
 	"strings"
 )
 
@@ -71,29 +71,20 @@ func Code(err error) string {
 	return ""
 }
 
-// PgBouncer reports all its errors as protocol_violation, even a bad password.
-var (
-	poolerBusy         = regexp.MustCompile(`no more connections|cannot connect|server login|query_wait_timeout|client_login_timeout`)
-	poolerDisconnected = regexp.MustCompile(`server (conn|shutting)|_timeout\b|query timeout|database removed`)
-)
-
 // Classify returns the kind of err. It returns Other for nil and for a context's error.
 func Classify(err error) Kind {
-	code := Code(err)
-	switch {
-	case len(code) != 5:
+	reply, ok := errors.AsType[serverError](err)
+	if !ok || len(reply.SQLState()) != 5 {
 		return Network(err)
-	case code == "08P01" && poolerBusy.MatchString(err.Error()):
-		return Busy
-	case code == "08P01" && !poolerDisconnected.MatchString(err.Error()):
-		return Other
-	case code == "42501" && strings.Contains(err.Error(), "row-level security"):
+	}
+	code := reply.SQLState()
+	switch {
+	case code == protocolViolation: // unlike the rest of its class, it need not be an outage
+		return proxyKind(reply)
+	case code == "42501" && strings.Contains(reply.Error(), "row-level security"):
 		return RowSecurity
 	}
-	if kind, ok := kinds[code]; ok {
-		return kind
-	}
-	return kinds[code[:2]]
+	return cmp.Or(kinds[code], kinds[code[:2]], proxyKind(reply))
 }
 
 // Network returns the kind of an error that did not come from the server.

@@ -84,12 +84,22 @@ func isBroken(err error) bool {
 	return closed || reset
 }
 
-// IsUnreachable reports whether a new connection was refused, or was closed as by a proxy whose
-// server is down.
+// isProxyOutage reports whether err is a proxy's reply in place of its server's. The server may have
+// run the command.
+func isProxyOutage(err error) bool {
+	// ResponseValues in the source of Envoy's Redis filter.
+	envoy := HasCode(err, "no upstream host", "upstream failure", "upstream protocol error")
+	// twemproxy passes on the system's message, as reports in its issue tracker show.
+	twemproxy := HasCode(err, "Connection refused", "Connection timed out", "Connection reset by peer", "Host is down")
+	return envoy || twemproxy
+}
+
+// IsUnreachable reports whether a new connection was refused, or a proxy has closed it or has said
+// that its server is down.
 func IsUnreachable(err error) bool {
 	op, ok := errors.AsType[*net.OpError](err)
 	dialFailed := ok && op.Op == "dial"
-	return dialFailed || errors.Is(err, syscall.ECONNREFUSED) || isBroken(err)
+	return dialFailed || errors.Is(err, syscall.ECONNREFUSED) || isBroken(err) || isProxyOutage(err)
 }
 
 // isStale reports whether err may only mean that the connection is out of date: it was closed, or
@@ -155,7 +165,7 @@ func isTemporary(err error) bool {
 	topologyChanging := HasCode(err, "UNBLOCKED") ||
 		containsAny(err.Error(), "non local key", "cluster is down", "sentinels specified",
 			"hash slot is migrating", "WAIT cannot be used with replica")
-	return isPoolFull(err) || isBusy(err) || topologyChanging
+	return isPoolFull(err) || isBusy(err) || isProxyOutage(err) || topologyChanging
 }
 
 var hints = []struct{ sign, hint string }{
@@ -176,7 +186,7 @@ var hints = []struct{ sign, hint string }{
 }
 
 // Explain adds advice to an error from go-redis, and marks it as locker.ErrUnavailable if it is
-// temporary.
+// temporary. It marks a command that the user may not run as permanent.
 func Explain(err error) error {
 	if err == nil {
 		return nil
@@ -195,6 +205,9 @@ func Explain(err error) error {
 	}
 	if isTemporary(err) {
 		return backend.Unavailable(err)
+	}
+	if IsReply(err) && IsRefusal(err.Error()) {
+		return backend.Permanent(err)
 	}
 	return err
 }

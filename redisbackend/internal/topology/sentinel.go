@@ -1,15 +1,14 @@
 package topology
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"net"
-	"slices"
 	"strconv"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/redis/go-redis/v9"
@@ -28,9 +27,9 @@ const minFollowDelay, maxFollowDelay = 500 * time.Millisecond, time.Second
 
 // sentinel is a Router for the primary that Sentinels name.
 //
-// It asks all Sentinels at once and follows the highest configuration epoch, which go-redis's
-// failover client does not compare. It disconnects from a replaced primary at once, because a
-// partitioned one would go on renewing locks that its successor grants to others.
+// It asks all Sentinels at once and compares their replies, which go-redis's failover client does
+// not; see [choice]. It disconnects from a replaced primary at once, because a partitioned one would
+// go on renewing locks that its successor grants to others.
 type sentinel struct {
 	name      string
 	cfg       transport.Config // for the primary
@@ -38,23 +37,18 @@ type sentinel struct {
 	replicas  int
 	gate      *backend.Gate
 	refresh   refresher
+	demoted   atomic.Pointer[transport.Node] // a primary that has replied READONLY since the last reload
 
 	mu      sync.Mutex
-	primary *transport.Node
-	epoch   int
-}
-
-// sentinelView is what one Sentinel reports.
-type sentinelView struct {
-	primary         string
-	epoch, replicas int
+	choice  choice
+	primary *transport.Node // the one that choice names
 }
 
 // OpenSentinel returns a Router for the primary with the given name.
 func OpenSentinel(ctx context.Context, primary, sentinels transport.Config, addrs []string, name string) (Router, error) {
 	s := &sentinel{
 		name: name, cfg: primary, sentinels: dialAll(sentinels, addrs),
-		gate: backend.NewGate(), refresh: make(refresher, 1),
+		gate: backend.NewGate(), refresh: make(refresher, 1), choice: newChoice(len(addrs)),
 	}
 	if err := s.reload(ctx); err != nil {
 		s.Close()
@@ -97,7 +91,7 @@ func (s *sentinel) follow(ctx context.Context, n *transport.Node) {
 	for {
 		view, err := s.ask(ctx, n)
 		if err == nil {
-			s.adopt(view, view.epoch)
+			s.hear(view)
 		}
 		if !errors.Is(err, locker.ErrUnavailable) {
 			return
@@ -108,16 +102,26 @@ func (s *sentinel) follow(ctx context.Context, n *transport.Node) {
 	}
 }
 
+// hear considers one Sentinel's view, and has the others asked if it disagrees with the choice.
+func (s *sentinel) hear(view sentinelView) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if !s.choice.matches(view) {
+		s.refresh.request()
+	}
+	s.choice.hear(view)
+	s.connect()
+}
+
 // reload asks all Sentinels. A minority suffices if no more of them reply.
 func (s *sentinel) reload(ctx context.Context) error {
 	primary, known := s.current()
-	newest := func(views []sentinelView) sentinelView {
-		return slices.MaxFunc(views, func(a, b sentinelView) int { return cmp.Compare(a.epoch, b.epoch) })
-	}
+	demoted := primary != nil && s.demoted.Swap(nil) == primary
 	views, errs := transport.Survey[sentinelView]{
 		Ask: s.ask, Need: 1,
 		Enough: func(views []sentinelView) bool {
-			return len(views) > len(s.sentinels)/2 && newest(views).epoch >= known
+			majority, ok := majorityOf(views, len(s.sentinels))
+			return ok && majority.epoch >= known
 		},
 	}.Run(ctx, s.sentinels)
 	if len(views) == 0 {
@@ -128,30 +132,29 @@ func (s *sentinel) reload(ctx context.Context) error {
 			s.replicas = max(s.replicas, view.replicas)
 		}
 	}
-	view := newest(views)
-	if len(views) == len(s.sentinels) {
-		s.adopt(view, max(view.epoch, known)) // if all report a lower epoch, they were rebuilt
-	} else {
-		s.adopt(view, view.epoch)
+
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	overtaken := s.primary != primary || s.choice.epoch != known // by an announcement, so the views may be older
+	if !overtaken {
+		s.choice.tally(views, demoted, time.Now())
+		s.connect()
+	}
+	if overtaken || s.choice.disputed() {
+		s.refresh.request()
 	}
 	return nil
 }
 
-// adopt switches to the view's primary, unless the current epoch is greater than supersedes.
-func (s *sentinel) adopt(view sentinelView, supersedes int) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	if s.epoch > supersedes {
-		return
-	}
-	s.epoch = view.epoch
+// connect switches to the chosen primary. It requires s.mu.
+func (s *sentinel) connect() {
 	if s.primary != nil {
-		if s.primary.Addr == view.primary {
+		if s.primary.Addr == s.choice.primary {
 			return
 		}
 		s.primary.Abort()
 	}
-	s.primary = transport.Dial(s.cfg.At(view.primary))
+	s.primary = transport.Dial(s.cfg.At(s.choice.primary))
 }
 
 func (s *sentinel) ask(ctx context.Context, n *transport.Node) (sentinelView, error) {
@@ -169,6 +172,8 @@ func (s *sentinel) ask(ctx context.Context, n *transport.Node) (sentinelView, er
 		default:
 			return view, err
 		}
+		view.sentinel = n.Addr
+		view.hasEpoch = details.Val()["config-epoch"] != ""
 		view.primary = net.JoinHostPort(addr.Val()[0], addr.Val()[1])
 		view.epoch, _ = strconv.Atoi(details.Val()["config-epoch"])
 		view.replicas, _ = strconv.Atoi(details.Val()["num-slaves"])
@@ -183,12 +188,15 @@ func (s *sentinel) ask(ctx context.Context, n *transport.Node) (sentinelView, er
 func (s *sentinel) current() (primary *transport.Node, epoch int) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	return s.primary, s.epoch
+	return s.primary, s.choice.epoch
 }
 
 func (s *sentinel) Do(ctx context.Context, calls ...script.Call) []transport.Result {
 	primary, _ := s.current()
 	results := primary.Do(ctx, calls...)
+	if transport.HasCode(results[0].Err, "READONLY") {
+		s.demoted.Store(primary)
+	}
 	s.refresh.check(primary, results[0])
 	if successor, _ := s.current(); successor != primary {
 		repeatOn(ctx, successor, calls, results)

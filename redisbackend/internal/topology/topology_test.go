@@ -73,9 +73,9 @@ func (s staleSentinel) ProcessPipelineHook(redis.ProcessPipelineHook) redis.Proc
 	}
 }
 
-func TestLowerEpochNeedsAllSentinels(t *testing.T) {
+func TestLowerEpochIsNotTakenFromOneSentinel(t *testing.T) {
 	for replying, want := range map[int]string{1: "new:6379", 3: "old:6379"} {
-		s := &sentinel{gate: backend.NewGate()}
+		s := &sentinel{gate: backend.NewGate(), choice: newChoice(3)}
 		s.sentinels = dialAll(transport.Config{
 			Redis: redis.Options{Dialer: func(context.Context, string, string) (net.Conn, error) {
 				conn, _ := net.Pipe()
@@ -88,7 +88,7 @@ func TestLowerEpochNeedsAllSentinels(t *testing.T) {
 				return client
 			},
 		}, []string{"s", "ss", "sss"})
-		s.adopt(sentinelView{primary: "new:6379", epoch: 5}, 5)
+		s.hear(sentinelView{primary: "new:6379", epoch: 5})
 		if err := s.reload(t.Context()); err != nil || s.primary.Addr != want {
 			t.Errorf("with %d replies the primary is %s (%v), want %s", replying, s.primary.Addr, err, want)
 		}

@@ -21,6 +21,11 @@ const (
 	keepControl   = 5 * time.Minute        // the same for the control session
 )
 
+// keepaliveInterval is the longest that a session with a lock stays silent. Proxies close idle
+// connections, which frees their locks, and HAProxy does not count TCP keepalives as traffic. A lock
+// with the default TTL is renewed a little more often, so its session needs no keepalive.
+const keepaliveInterval = 5 * time.Second
+
 // firstExitPoll is the first pause of awaitExit. A process that was told to exit rarely needs longer.
 const firstExitPoll = 5 * time.Millisecond
 
@@ -39,13 +44,14 @@ const ListenDelay = 100 * time.Millisecond
 type Member struct {
 	*session.Session // nil until dialed
 
-	pool     *Pool
-	control  bool          // it is the control session
-	keep     time.Duration // how long it may be idle; the server allows twice that
-	dialed   *task         // sets Session
-	check    *time.Timer   // schedules maintain
-	gone     chan struct{} // see Gone
-	attempts chan struct{} // a semaphore of size maxAttempts
+	pool       *Pool
+	control    bool          // it is the control session
+	keep       time.Duration // how long it may be idle; the server allows twice that
+	maxSilence time.Duration // keepaliveInterval, except in tests
+	dialed     *task         // sets Session
+	check      *time.Timer   // schedules maintain
+	gone       chan struct{} // see Gone
+	attempts   chan struct{} // a semaphore of size maxAttempts
 
 	prepared     *task         // nil if the token source must be prepared (again)
 	sequence     int64         // the result of prepared
@@ -66,12 +72,13 @@ type Member struct {
 // open starts to connect a session. It requires p.mu.
 func (p *Pool) open(role string) *Member {
 	s := &Member{
-		pool:     p,
-		keep:     keepIdle,
-		check:    time.NewTimer(checkInterval),
-		gone:     make(chan struct{}),
-		attempts: make(chan struct{}, maxAttempts),
-		needs:    make(map[Need]int),
+		pool:       p,
+		keep:       keepIdle,
+		maxSilence: keepaliveInterval,
+		check:      time.NewTimer(checkInterval),
+		gone:       make(chan struct{}),
+		attempts:   make(chan struct{}, maxAttempts),
+		needs:      make(map[Need]int),
 	}
 	places := p.places
 	if role == "control" {
@@ -197,8 +204,8 @@ func (s *Member) run(ctx context.Context) {
 // stalled reports whether the session has owed a reply for so long that it is presumed dead.
 func (s *Member) stalled() bool { return s.Delay() > stallTimeout }
 
-// maintain reports whether the session should stay open. Only a lock's owner may keep a session in
-// use alive, so maintain sends it nothing but a change of updateListen.
+// maintain reports whether the session should stay open. A statement restarts the idle timeout, so a
+// session in use gets one only while it has a valid lease. This process frees that when its TTL ends.
 func (s *Member) maintain() bool {
 	s.pool.mu.Lock()
 	defer s.pool.mu.Unlock()
@@ -217,6 +224,8 @@ func (s *Member) maintain() bool {
 			next = untilListen
 		}
 		s.updateListen()
+		untilKeepalive := s.keepAlive()
+		next = min(next, untilKeepalive)
 	case s.reservations > 0: // it is in use, but has no valid lease
 	case s.shortest >= s.idleTimeout(): // it is idle, and no lock's TTL is in effect
 		s.updateListen()
@@ -304,6 +313,15 @@ func (s *Member) updateListen() {
 		s.listening = want
 		s.Send(s.SQL.Listen(want)) // if it fails, Break terminates the session instead
 	}
+}
+
+// keepAlive pings the session if it has been silent for too long, and returns when to check again.
+func (s *Member) keepAlive() time.Duration {
+	if left := s.maxSilence - s.Idle(); left > 0 {
+		return left
+	}
+	s.Send(s.SQL.Ping()) // it renews no lease, so its reply does not matter
+	return s.maxSilence
 }
 
 // spread returns the ratio of the longest TTL to the shortest if a lock with ttl joined.

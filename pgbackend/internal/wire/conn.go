@@ -309,3 +309,13 @@ func (c *Conn) Delay() time.Duration {
 	}
 	return time.Since(c.progress)
 }
+
+// Idle returns how long the connection has had no statement in flight.
+func (c *Conn) Idle() time.Duration {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if len(c.pending) > 0 {
+		return 0
+	}
+	return time.Since(c.progress)
+}

@@ -12,6 +12,7 @@ import (
 	"github.com/locker/locker/internal/backend"
 	"github.com/locker/locker/internal/backend/pgerr"
 	"github.com/locker/locker/pgbackend/internal/query"
+	"github.com/locker/locker/pgbackend/internal/session"
 	"github.com/locker/locker/pgbackend/internal/wire"
 )
 
@@ -23,6 +24,8 @@ import (
 //
 // The transaction must be READ COMMITTED, the server's default, to see the previous holder's
 // writes. Set idle_in_transaction_session_timeout so that a frozen client cannot keep the lock.
+//
+// On a standby, whose locks would not exclude the primary's, the error matches [locker.ErrUnavailable].
 func LockTx(ctx context.Context, tx pgx.Tx, key string) error {
 	return lockTx(ctx, InTx(tx), DefaultPrefix, key)
 }
@@ -51,9 +54,22 @@ func lockTx(ctx context.Context, exec locker.Tx, prefix, key string) error {
 	case pgerr.Code(err) == wire.LockNotAvailable: // the caller's own lock_timeout
 		return backend.Wrap(name, "acquire", key, fmt.Errorf("%w: %w", &locker.HeldError{Key: key}, err))
 	case err == nil && rows == 0:
-		err = errors.New("the transaction would not see the previous holder's writes: use READ COMMITTED")
+		err = explainRefusal(ctx, exec)
 	}
 	return wrap("acquire", key, err)
+}
+
+// explainRefusal returns the reason why [query.LockTx] has taken no lock. It asks for the isolation
+// level and not for the server's role, because a proxy may send this statement to another server.
+func explainRefusal(ctx context.Context, exec locker.Tx) error {
+	rows, err := exec(ctx, query.KeepsSnapshot)
+	switch {
+	case err != nil:
+		return err
+	case rows > 0:
+		return errors.New("the transaction would not see the previous holder's writes: use READ COMMITTED")
+	}
+	return session.ErrStandby
 }
 
 func sqlExec(tx *sql.Tx) locker.Tx {

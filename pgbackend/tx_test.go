@@ -100,6 +100,29 @@ func TestLockTxIsolation(t *testing.T) {
 	}
 }
 
+func TestLockTxOnStandby(t *testing.T) {
+	t.Parallel()
+	primary := start(t)
+	onStandby := direct(t, standbyOf(t, primary).URL)
+	err := pgbackend.LockTx(t.Context(), begin(t, onStandby), "k")
+	wantError(t, err, "the server is a standby")
+	if !errors.Is(err, locker.ErrUnavailable) {
+		t.Errorf("got %v, want ErrUnavailable", err)
+	}
+	if locks := column(t, onStandby, "SELECT objid::text FROM pg_locks WHERE locktype = 'advisory'"); len(locks) > 0 {
+		t.Errorf("the standby has granted %q", locks)
+	}
+
+	readOnly, err := direct(t, primary.URL).BeginTx(t.Context(), pgx.TxOptions{AccessMode: pgx.ReadOnly})
+	if err != nil {
+		t.Fatal(err)
+	}
+	if err := pgbackend.LockTx(t.Context(), readOnly, "k"); err != nil {
+		t.Errorf("a read-only transaction on the primary: %v", err)
+	}
+	wantHeld(t, open(t, primary.URL), "k")
+}
+
 func TestLockTxPrefix(t *testing.T) {
 	t.Parallel()
 	rawURL := shared(t)

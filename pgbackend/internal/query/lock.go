@@ -91,9 +91,15 @@ func (s Statements) Release(k Key, m Mode, token int64) string {
 }
 
 // LockTx takes lock $1 for the caller's transaction. It returns no row, and takes no lock, if the
-// transaction's snapshot would predate the lock.
-const LockTx = `SELECT pg_advisory_xact_lock($1)
-	WHERE current_setting('transaction_isolation') NOT IN ('repeatable read', 'serializable')`
+// transaction's snapshot would predate the lock, or on a standby, which has advisory locks of its own.
+// The comment makes Pgpool-II send the statement to the primary.
+const LockTx = `/*NO LOAD BALANCE*/ SELECT pg_advisory_xact_lock($1)
+	WHERE NOT (` + keepsSnapshot + `) AND NOT pg_is_in_recovery()`
+
+// KeepsSnapshot returns a row if the caller's transaction uses one snapshot for all its statements.
+const KeepsSnapshot = `SELECT true WHERE ` + keepsSnapshot
+
+const keepsSnapshot = `current_setting('transaction_isolation') IN ('repeatable read', 'serializable')`
 
 // Guard records token $2 for key $1. It affects no row if a higher token is recorded.
 const Guard = `INSERT INTO locker_guards AS g VALUES ($1, $2)

@@ -47,6 +47,23 @@ func TestPoolerModeIsRefused(t *testing.T) {
 	}
 }
 
+// The mocks reply as Pgpool-II does when it sends a statement of the probe to a standby.
+func TestLoadBalancingIsNamed(t *testing.T) {
+	t.Parallel()
+	for statement, onStandby := range map[string]string{
+		"locker_probe; SELECT pg_backend_pid()": "locker_probe; SELECT 1",
+		"SELECT pg_notify(":                     "DO $$BEGIN RAISE read_only_sql_transaction; END$$; SELECT pg_notify(",
+	} {
+		balanced := dialTapped(func(_ *tapped, p []byte) ([]byte, error) {
+			p = rewritten(p, "SELECT pg_backend_pid(),", "SELECT 1,") // a pooler has its own process IDs
+			return rewritten(p, statement, onStandby), nil
+		})
+		_, err := locker.OpenLocker(t.Context(), shared(t), locker.Config{Dial: balanced})
+		wantError(t, err, "pool_mode=session in PgBouncer")
+		wantError(t, err, "load_balance_mode=off in Pgpool-II")
+	}
+}
+
 var poolerOpens = flag.Int("pooler.opens", 40, "attempts per traffic pattern in TestBusyTransactionPooler")
 
 // Open refuses a transaction pooler under any traffic, without disturbing that traffic.

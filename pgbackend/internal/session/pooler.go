@@ -12,10 +12,16 @@ import (
 	"github.com/locker/locker/pgbackend/internal/wire"
 )
 
-// ErrMoved reports a pooler that does not keep a client on one server session.
+// ErrMoved reports a pooler that does not keep a client on one server session. It may share
+// sessions among clients, or balance statements over several servers.
 var ErrMoved = errors.New("a connection pooler moves statements between server sessions: " +
-	"connect directly or set pool_mode=session, or switch every client to postgres+table:// " +
+	"connect directly, set pool_mode=session in PgBouncer or load_balance_mode=off in Pgpool-II, " +
+	"or switch every client to postgres+table:// " +
 	"(package sqlbackend; LockTx works in transaction mode)")
+
+// errReachedStandby reports a probe that began on a primary and went on to a standby. A failover
+// can do that too, so it is an outage.
+var errReachedStandby = fmt.Errorf("%w; or else %w", ErrStandby, ErrMoved)
 
 // probeTimeout is how long the probe waits for its notification.
 const probeTimeout = 2 * time.Second

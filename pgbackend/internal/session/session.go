@@ -146,7 +146,11 @@ func (d *Dialer) claim(ctx context.Context, s *Session, t query.Timeout, probes 
 	case standby:
 		return ErrStandby
 	case s.Pooled() && !d.probed.Load():
-		if err := d.probe(ctx, s, t.Label, probes); err != nil {
+		err := d.probe(ctx, s, t.Label, probes)
+		if pgerr.Code(err) == wire.ReadOnlyTransaction { // only a standby refuses LISTEN and NOTIFY
+			return errReachedStandby
+		}
+		if err != nil {
 			return err
 		}
 		d.probed.Store(true)

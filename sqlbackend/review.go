@@ -60,6 +60,11 @@ func (s *store) review(ctx context.Context) ([]locker.Finding, error) {
 		{Topic: "pooler", Message: "table locks need no session state, so a pooler is safe"},
 		{Topic: "replicas", Message: "not examined: a failover keeps locks only if replication is synchronous"},
 	}
+	cluster, err := s.reviewCluster(ctx)
+	if err != nil {
+		return nil, err
+	}
+	findings = append(findings, cluster...)
 	if s.postgresSays(ctx, "SELECT count(*) > 1 FROM pg_class WHERE relname = 'locker_guards'") {
 		findings = append(findings, locker.Finding{
 			Topic: "guards", Severity: locker.SeverityWarning,

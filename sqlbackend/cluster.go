@@ -1,0 +1,56 @@
+package sqlbackend
+
+import (
+	"context"
+	"strconv"
+	"strings"
+
+	"github.com/locker/locker"
+)
+
+// clusterSettings lists the variables that reveal a MySQL or MariaDB cluster with several writers.
+const clusterSettings = `SHOW VARIABLES WHERE Variable_name IN
+	('wsrep_on', 'wsrep_provider', 'wsrep_sync_wait', 'group_replication_single_primary_mode')`
+
+// syncedStatements has the bits of wsrep_sync_wait with which a node catches up before a read (1), an
+// UPDATE or DELETE (2), and an INSERT (4).
+const syncedStatements = 1 | 2 | 4
+
+const staleReads = "connections to different nodes can miss each other's writes, " +
+	"so a held lock can be reported lost and finished work undone or repeated: "
+
+// reviewCluster returns a finding if the server is one of several that accept writes.
+func (s *store) reviewCluster(ctx context.Context) ([]locker.Finding, error) {
+	if s.sql.numbered {
+		return nil, nil
+	}
+	rows, err := run(ctx, s.pool, collecting, func(c session) ([][]string, error) { return c.texts(clusterSettings) })
+	if err != nil {
+		return nil, err
+	}
+	server := settings{}
+	for _, row := range rows {
+		server[row[0]] = strings.ToLower(row[1])
+	}
+	return server.clusterFindings(), nil
+}
+
+func (s settings) clusterFindings() []locker.Finding {
+	galera := s.is("wsrep_on", "on") && !s.is("wsrep_provider", "none")
+	syncWait, _ := strconv.Atoi(s["wsrep_sync_wait"]) // 0 if it is missing
+	finding := locker.Finding{Topic: "cluster", Severity: locker.SeverityWarning}
+	switch {
+	case galera && syncWait&syncedStatements == syncedStatements:
+		finding.Severity = locker.SeverityOK
+		finding.Message = "the server is a Galera node, and wsrep_sync_wait prevents stale reads if every node has it"
+	case galera:
+		finding.Message = "the server is a Galera node; " + staleReads +
+			"send all connections to one node, or set wsrep_sync_wait=7 on every node"
+	case s.is("group_replication_single_primary_mode", "off"):
+		finding.Message = "the server uses Group Replication in multi-primary mode; " + staleReads +
+			"send all connections to one node, or use single-primary mode"
+	default:
+		return nil
+	}
+	return []locker.Finding{finding}
+}

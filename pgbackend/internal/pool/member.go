@@ -21,10 +21,12 @@ const (
 	keepControl   = 5 * time.Minute        // the same for the control session
 )
 
-// keepaliveInterval is the longest that a session with a lock stays silent. Proxies close idle
-// connections, which frees their locks, and HAProxy does not count TCP keepalives as traffic. A lock
-// with the default TTL is renewed a little more often, so its session needs no keepalive.
-const keepaliveInterval = 5 * time.Second
+// Proxies close idle connections, which frees their locks, and HAProxy does not count TCP keepalives as
+// traffic. So a session with a longer TTL than the default is pinged as often as that would be renewed.
+const (
+	defaultTTL        = 15 * time.Second // of a locker.Client
+	keepaliveInterval = defaultTTL / 3
+)
 
 // firstExitPoll is the first pause of awaitExit. A process that was told to exit rarely needs longer.
 const firstExitPoll = 5 * time.Millisecond
@@ -224,8 +226,10 @@ func (s *Member) maintain() bool {
 			next = untilListen
 		}
 		s.updateListen()
-		untilKeepalive := s.keepAlive()
-		next = min(next, untilKeepalive)
+		if s.hasLongTTL() {
+			untilKeepalive := s.keepAlive()
+			next = min(next, untilKeepalive)
+		}
 	case s.reservations > 0: // it is in use, but has no valid lease
 	case s.shortest >= s.idleTimeout(): // it is idle, and no lock's TTL is in effect
 		s.updateListen()
@@ -313,6 +317,16 @@ func (s *Member) updateListen() {
 		s.listening = want
 		s.Send(s.SQL.Listen(want)) // if it fails, Break terminates the session instead
 	}
+}
+
+// hasLongTTL reports whether one of the session's locks has a longer TTL than the default.
+func (s *Member) hasLongTTL() bool {
+	for need := range s.needs {
+		if need.TTL > defaultTTL {
+			return true
+		}
+	}
+	return false
 }
 
 // keepAlive pings the session if it has been silent for too long, and returns when to check again.

@@ -4,8 +4,11 @@ import (
 	"context"
 	"errors"
 	"net"
+	"strconv"
+	"strings"
 	"sync"
 	"sync/atomic"
+	"syscall"
 	"testing"
 	"time"
 
@@ -14,26 +17,79 @@ import (
 	"github.com/locker/locker/sqlbackend"
 )
 
+// serverName leads new connections to a server. Open ones stay where they are.
+type serverName struct {
+	addr  atomic.Pointer[string] // "" refuses connections
+	conns atomic.Int32           // how many are open
+}
+
+func (n *serverName) point(addr string) { n.addr.Store(&addr) }
+
+func (n *serverName) dial(ctx context.Context, network, _ string) (net.Conn, error) {
+	addr := *n.addr.Load()
+	if addr == "" {
+		return nil, &net.OpError{Op: "dial", Net: network, Err: syscall.ECONNREFUSED}
+	}
+	conn, err := new(net.Dialer).DialContext(ctx, network, addr)
+	if err != nil {
+		return nil, err
+	}
+	n.conns.Add(1)
+	return countedConn{conn, sync.OnceFunc(func() { n.conns.Add(-1) })}, nil
+}
+
+// addApp creates the user app, and returns its URL.
+func (d database) addApp(t *testing.T) string {
+	t.Helper()
+	if d.dialect == sqlbackend.Postgres {
+		d.exec(t, "CREATE ROLE app SUPERUSER LOGIN")
+		return strings.Replace(d.url, "postgres@", "app@", 1)
+	}
+	d.exec(t, "CREATE USER app@'127.0.0.1'")
+	d.exec(t, "GRANT ALL ON test.* TO app@'127.0.0.1'")
+	return strings.Replace(d.url, "root@", "app@", 1)
+}
+
+func (d database) allowLogin(t *testing.T, allow bool) {
+	t.Helper()
+	switch {
+	case d.dialect == sqlbackend.Postgres && allow:
+		d.exec(t, "ALTER ROLE app LOGIN")
+	case d.dialect == sqlbackend.Postgres:
+		d.exec(t, "ALTER ROLE app NOLOGIN")
+	case allow:
+		d.exec(t, "ALTER USER app@'127.0.0.1' IDENTIFIED BY ''")
+	default:
+		d.exec(t, "ALTER USER app@'127.0.0.1' IDENTIFIED BY 'rotated'")
+	}
+}
+
+// openByName opens a Backend for the user app, on a name that points at d.
+func openByName(t *testing.T, d database) (*sqlbackend.Backend, *serverName) {
+	t.Helper()
+	name := new(serverName)
+	name.point(d.server.Addr)
+	return open(t, d.addApp(t), locker.Config{Dial: name.dial}), name
+}
+
+// expire shortens one of the pool's limits until its timer has closed all connections.
+func expire(t *testing.T, b *sqlbackend.Backend, setLimit func(time.Duration)) {
+	t.Helper()
+	setLimit(time.Nanosecond)
+	servertest.Eventually(t, "the timer has emptied the pool", func() bool { return b.DB().Stats().OpenConnections == 0 })
+	setLimit(time.Hour)
+}
+
+// awaitSpare waits until the spare is all that is left. The pool counts a connection out before it
+// closes it, so only a statement shows that.
+func awaitSpare(t *testing.T, b *sqlbackend.Backend) {
+	t.Helper()
+	servertest.Eventually(t, "the spare serves a statement", func() bool { return b.DB().PingContext(t.Context()) == nil })
+}
+
 func TestLastConnectionOutlivesItsTimers(t *testing.T) {
 	each(t, allServers, func(t *testing.T, d database) {
-		var refuse atomic.Bool
-		var conns atomic.Int32
-		b := open(t, d.url, locker.Config{Dial: func(ctx context.Context, network, addr string) (net.Conn, error) {
-			if refuse.Load() {
-				return nil, errors.New("refused")
-			}
-			conn, err := new(net.Dialer).DialContext(ctx, network, addr)
-			conns.Add(1)
-			return countedConn{conn, sync.OnceFunc(func() { conns.Add(-1) })}, err
-		}})
-		db := b.DB()
-		expire := func(setLimit func(time.Duration)) {
-			setLimit(time.Nanosecond)
-			servertest.Eventually(t, "the timer has emptied the pool", func() bool {
-				return db.Stats().OpenConnections == 0
-			})
-			setLimit(time.Hour)
-		}
+		b, name := openByName(t, d)
 		sessionID := "SELECT CONNECTION_ID()"
 		if d.dialect == sqlbackend.Postgres {
 			sessionID = "SELECT pg_backend_pid()"
@@ -41,22 +97,59 @@ func TestLastConnectionOutlivesItsTimers(t *testing.T) {
 		lease := acquire(t, b, "k")
 		first := inSession(t, b, sessionID)
 
-		refuse.Store(true)
-		for _, setLimit := range []func(time.Duration){db.SetConnMaxIdleTime, db.SetConnMaxLifetime} {
-			expire(setLimit)
-			_, err := b.Extend(t.Context(), lease)
-			check(t, err)
+		d.allowLogin(t, false)
+		expire(t, b, b.DB().SetConnMaxLifetime)
+		awaitSpare(t, b)
+		_, err := b.Extend(t.Context(), lease)
+		check(t, err)
+		var calls sync.WaitGroup
+		for i := range 4 {
+			calls.Go(func() {
+				if _, err := b.Acquire(t.Context(), request(strconv.Itoa(i))); err != nil {
+					t.Errorf("one of several calls: %v", err)
+				}
+			})
 		}
+		calls.Wait()
 
-		refuse.Store(false)
-		expire(db.SetConnMaxLifetime)
+		d.allowLogin(t, true)
 		if inSession(t, b, sessionID) == first {
 			t.Error("the old connection is used although a new one works")
 		}
-		expire(db.SetConnMaxIdleTime)
+		expire(t, b, b.DB().SetConnMaxIdleTime)
 		check(t, b.Close())
-		servertest.Eventually(t, "all connections are closed", func() bool { return conns.Load() == 0 })
+		servertest.Eventually(t, "all connections are closed", func() bool { return name.conns.Load() == 0 })
 	})
+}
+
+func TestIdleClientDoesNotReturnToAFormerServer(t *testing.T) {
+	t.Parallel()
+	for kind, start := range allServers {
+		t.Run(kind, func(t *testing.T) {
+			t.Parallel()
+			former, current := start(t), start(t)
+			b, name := openByName(t, former)
+			current.addApp(t)
+			acquire(t, open(t, current.url, locker.Config{}), "k")
+			expire(t, b, b.DB().SetConnMaxIdleTime)
+
+			name.point(current.server.Addr)
+			current.allowLogin(t, false)
+			awaitSpare(t, b)
+
+			name.point("")
+			if _, err := b.Acquire(t.Context(), request("k")); !errors.Is(err, locker.ErrUnavailable) {
+				t.Errorf("while no server replies: got %v, want ErrUnavailable", err)
+			}
+
+			name.point(current.server.Addr)
+			awaitSpare(t, b)
+			current.allowLogin(t, true)
+			if _, err := b.Acquire(t.Context(), request("k")); !errors.Is(err, locker.ErrHeld) {
+				t.Errorf("once the login works: got %v, want ErrHeld", err)
+			}
+		})
+	}
 }
 
 type countedConn struct {

@@ -72,6 +72,31 @@ func (c boundedConnector) Connect(ctx context.Context) (sqldriver.Conn, error) {
 	return c.Connector.Connect(ctx)
 }
 
+// loginRefusals are the error numbers with which a running server turns a client away.
+var loginRefusals = []uint16{
+	1040, // ER_CON_COUNT_ERROR
+	1044, // ER_DBACCESS_DENIED_ERROR
+	1045, // ER_ACCESS_DENIED_ERROR
+	1129, // ER_HOST_IS_BLOCKED
+	1130, // ER_HOST_NOT_PRIVILEGED
+	1135, // ER_CANT_CREATE_THREAD
+	1203, // ER_TOO_MANY_USER_CONNECTIONS
+	1226, // ER_USER_LIMIT_REACHED
+	1698, // ER_ACCESS_DENIED_NO_PASSWORD_ERROR
+	1820, // ER_MUST_CHANGE_PASSWORD
+	1862, // ER_MUST_CHANGE_PASSWORD_LOGIN
+	3118, // MySQL's ER_ACCOUNT_HAS_BEEN_LOCKED
+	3955, // MySQL's ER_USER_ACCESS_DENIED_FOR_USER_ACCOUNT_BLOCKED_BY_PASSWORD_LOCK
+	4150, // MariaDB's ER_USER_IS_BLOCKED
+	4151, // MariaDB's ER_ACCOUNT_HAS_BEEN_LOCKED
+}
+
+// LoginRefused implements [opener.Connector].
+func (boundedConnector) LoginRefused(err error) bool {
+	reply, ok := errors.AsType[*driver.MySQLError](err)
+	return ok && slices.Contains(loginRefusals, reply.Number)
+}
+
 func parseURL(u *url.URL, params urlparam.Set) (*driver.Config, error) {
 	var socket, user, password string
 	var security tlsParams

@@ -16,6 +16,7 @@ import (
 	"github.com/jackc/pgx/v5/stdlib"
 
 	"github.com/locker/locker/internal/backend"
+	"github.com/locker/locker/internal/backend/pglogin"
 	"github.com/locker/locker/internal/backend/pgurl"
 	"github.com/locker/locker/sqlbackend/internal/opener"
 )
@@ -121,6 +122,9 @@ func (c *connector) Connect(ctx context.Context) (driver.Conn, error) {
 	}
 	return nil, errors.Join(errs...)
 }
+
+// LoginRefused implements [opener.Connector].
+func (c *connector) LoginRefused(err error) bool { return pglogin.Refused(err) }
 
 // wrap fits a new connection to what is at its other end.
 func (c *connector) wrap(conn driver.Conn) driver.Conn {

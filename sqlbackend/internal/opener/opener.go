@@ -44,8 +44,17 @@ func New(logger *slog.Logger) (*Settings, urlparam.Set) {
 	}
 }
 
+// Connector is a driver's connector that knows its errors.
+type Connector interface {
+	driver.Connector
+
+	// LoginRefused reports whether an error of Connect comes from a running server that has turned the
+	// client away, because of its credentials or a limit on connections.
+	LoginRefused(err error) bool
+}
+
 // Open returns a backend with a pool of its own.
-func (s *Settings) Open(ctx context.Context, connector driver.Connector, dialect sqlbackend.Dialect) (locker.Locker, error) {
+func (s *Settings) Open(ctx context.Context, connector Connector, dialect sqlbackend.Dialect) (locker.Locker, error) {
 	db := sql.OpenDB(&spareConnector{Connector: connector})
 	db.SetMaxOpenConns(s.maxConns)
 	db.SetMaxIdleConns(s.maxConns)

@@ -70,6 +70,10 @@ type Pool struct {
 	spares   []*session.Session // oldest first; see spare.go
 	queued   int                // the number of callers blocked on waiters
 	nextDial time.Time          // connecting pauses until then after a failure
+
+	server  *wire.Reply                // identifies the server of the latest new session
+	revived map[*session.Session]int64 // the servers of spares that have been used; see revived.go
+	login   *task                      // the running call of checkLogin, or nil
 }
 
 // New returns an empty Pool.
@@ -81,6 +85,7 @@ func New(cfg Config) *Pool {
 		waiters: make(chan struct{}, cfg.Waiters),
 		records: make(chan struct{}, cfg.Records),
 		places:  make(chan struct{}, cfg.Holders+cfg.Waiters+cfg.Records),
+		revived: make(map[*session.Session]int64),
 	}
 	if cfg.Records == 0 {
 		p.records = p.waiters
@@ -107,6 +112,9 @@ type Need struct {
 // Reserve returns a reservation on a shared session, once that has room for another attempt. It picks
 // prefer, which may be nil, if that fits.
 func (p *Pool) Reserve(ctx context.Context, need Need, prefer *Member) (*Reservation, error) {
+	if err := p.checkRevived(ctx); err != nil {
+		return nil, err
+	}
 	p.mu.Lock()
 	reservation := p.pick(need, prefer).add(need)
 	p.mu.Unlock()
@@ -182,6 +190,10 @@ func (p *Pool) ReserveWaiter(ctx context.Context, need Need) (_ *Reservation, qu
 	if err := p.awaitWaiterPlace(ctx); err != nil {
 		return nil, 0, err
 	}
+	if err := p.checkRevived(ctx); err != nil {
+		<-p.waiters
+		return nil, 0, err
+	}
 	p.mu.Lock()
 	// Promoted waiters may take about half of the holder sessions. The rest are for other TTLs.
 	promotable := p.cfg.Holders > 1 && 2*p.holders() < p.cfg.Holders
@@ -247,6 +259,10 @@ func (p *Pool) execOnce(ctx context.Context, sql string) ([]wire.Row, error) {
 	if err := p.awaitRecordPlace(ctx); err != nil {
 		return nil, err
 	}
+	if err := p.checkRevived(ctx); err != nil {
+		<-p.records
+		return nil, err
+	}
 	p.mu.Lock()
 	s := p.vacant("record")
 	reservation := s.newReservation(Need{}, s.dialed)
@@ -268,6 +284,9 @@ func (p *Pool) execOnce(ctx context.Context, sql string) ([]wire.Row, error) {
 
 // Control returns the control session, and opens it if necessary.
 func (p *Pool) Control(ctx context.Context) (*session.Session, error) {
+	if err := p.checkRevived(ctx); err != nil {
+		return nil, err
+	}
 	p.mu.Lock()
 	if p.control == nil || !p.control.alive() {
 		p.control = p.open("control")

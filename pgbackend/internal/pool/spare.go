@@ -4,14 +4,15 @@ import (
 	"context"
 	"slices"
 
+	"github.com/locker/locker/internal/backend/pglogin"
 	"github.com/locker/locker/internal/pace"
 	"github.com/locker/locker/pgbackend/internal/query"
 	"github.com/locker/locker/pgbackend/internal/session"
 )
 
 // After a change of password, or on a full server, a session that was closed for being idle cannot be
-// replaced. So the last ones stay open as spares, which send nothing. A spare is used only if
-// connecting fails, because a firewall may have dropped it, or the server's name may have moved.
+// replaced. So the last ones stay open as spares, which send nothing. A spare is used only while the
+// server refuses the login, because a firewall may have dropped it, or the server's name may have moved.
 
 // minSessions is how many sessions, spares included, outlast any idle time: one for locks, and one
 // for control.
@@ -64,11 +65,26 @@ func (p *Pool) takeSpare() *session.Session {
 	return spare
 }
 
-// connect opens a session or, if that fails, returns a spare that still works.
-func (p *Pool) connect(ctx context.Context, t query.Timeout) (*session.Session, error) {
+// selectServer identifies a server by when it started.
+const selectServer = "SELECT (extract(epoch FROM pg_postmaster_start_time()) * 1e6)::int8"
+
+// dial opens a new session, and sets p.server without waiting for the reply.
+func (p *Pool) dial(ctx context.Context, t query.Timeout) (*session.Session, error) {
 	s, err := p.cfg.Dialer.Dial(ctx, t, p.cfg.Notified)
-	if err == nil {
-		return s, nil
+	if err != nil {
+		return nil, err
+	}
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.server = s.Send(selectServer)
+	return s, nil
+}
+
+// connect opens a session. If the server refuses the login, it returns a spare that still works.
+func (p *Pool) connect(ctx context.Context, t query.Timeout) (*session.Session, error) {
+	s, err := p.dial(ctx, t)
+	if !pglogin.Refused(err) {
+		return s, err
 	}
 	ctx, cancel := context.WithTimeout(ctx, pace.Silence)
 	defer cancel()
@@ -77,10 +93,11 @@ func (p *Pool) connect(ctx context.Context, t query.Timeout) (*session.Session, 
 		if spare == nil {
 			break
 		}
-		if spare.Send(spare.SQL.SetTimeout(t)).Wait(ctx) == nil {
+		failure := p.revive(ctx, spare, t)
+		if failure == nil {
 			return spare, nil
 		}
-		spare.Abort(session.ErrNoReply)
+		spare.Abort(failure)
 		spare.Close()
 	}
 	return nil, err

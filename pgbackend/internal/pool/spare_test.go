@@ -1,6 +1,7 @@
 package pool
 
 import (
+	"slices"
 	"testing"
 	"time"
 
@@ -10,6 +11,7 @@ import (
 	"github.com/locker/locker/internal/servertest"
 	"github.com/locker/locker/pgbackend/internal/query"
 	"github.com/locker/locker/pgbackend/internal/session"
+	"github.com/locker/locker/pgbackend/internal/token"
 )
 
 func newPool(t *testing.T, config *pgx.ConnConfig) *Pool {
@@ -18,6 +20,9 @@ func newPool(t *testing.T, config *pgx.ConnConfig) *Pool {
 	servertest.Must(t, err)
 	p := New(Config{
 		Dialer:   &session.Dialer{Config: config, Sequence: sequence},
+		Tokens:   &token.Source{Sequence: sequence},
+		Holders:  1,
+		Waiters:  1,
 		Records:  1,
 		Notified: func(string) {},
 		Ended:    func(*Member) {},
@@ -30,7 +35,10 @@ func newPool(t *testing.T, config *pgx.ConnConfig) *Pool {
 func expireIdle(t *testing.T, p *Pool) {
 	t.Helper()
 	p.mu.Lock()
-	all := append([]*Member{p.control}, p.members...)
+	all := slices.Clone(p.members)
+	if p.control != nil {
+		all = append(all, p.control)
+	}
 	for _, s := range all {
 		s.keep = time.Nanosecond
 		s.check.Reset(0)

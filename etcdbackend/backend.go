@@ -186,13 +186,13 @@ func (b *Backend) Capabilities() locker.Capabilities {
 }
 
 // Close implements [locker.Locker]. It removes this Backend's waiters from their queues, and leaves
-// held locks to expire.
+// held locks to expire, including those that a failed Transfer may have received.
 func (b *Backend) Close() (err error) {
 	b.closeOnce.Do(func() {
 		b.gate.Close()
 		b.gate.Wait()
 		for _, r := range b.requests.all() {
-			if r.state != stateHeld && r.lease != nil {
+			if r.lease != nil && !r.mayGuardWork() {
 				b.leases.Discard(r.lease)
 			}
 		}

@@ -59,6 +59,7 @@ type request struct {
 
 	lostBeforeRelease bool // ended was set before the first Release sent its delete
 
+	moveSent   bool           // a Transfer may have attached a holder's entry to the lease
 	superseded []*lease.Lease // of earlier Transfer calls, whose moves may have arrived or still may
 }
 
@@ -104,6 +105,13 @@ func (r *request) mayHaveJoined() bool {
 		return false
 	}
 	return r.ticket.JoinSent() || r.rejoined
+}
+
+// mayGuardWork reports whether somebody may rely on r's lease to keep the key locked. After a Transfer
+// with an unknown outcome, that is the former holder, or whoever has its ticket. The caller has locked r.
+func (r *request) mayGuardWork() bool {
+	unsettled := r.moveSent && !r.withdrawn()
+	return r.state == stateHeld || unsettled
 }
 
 // granted returns the lease of a request that holds its lock.

@@ -152,6 +152,7 @@ func (b *Backend) replaceLease(ctx context.Context, r *request) error {
 // former lease, so that must never serve another request.
 func (b *Backend) move(ctx context.Context, from locker.Lease, e queue.Entry, r *request) error {
 	r.ticket = b.queues.Successor(e, r.lease.ID, queue.Value{ID: r.ID, Holder: r.Holder, Owner: b.id})
+	r.moveSent = true
 	if backend.Revokes(from) && e.ID == from.ID {
 		return b.queues.Seize(ctx, e, r.ticket) // the holder revokes its lease, which has the notice
 	}

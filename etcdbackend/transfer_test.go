@@ -142,3 +142,18 @@ func TestStalledServerKeepsItsConnection(t *testing.T) {
 		t.Errorf("%d new connections, want only that of the probe", dials)
 	}
 }
+
+func TestCloseKeepsTheKeyOfAnUnconfirmedTransfer(t *testing.T) {
+	t.Parallel()
+	f := shared(t)
+	var deaf atomic.Bool
+	b := f.dial(interceptMoves(&deaf, func(ctx context.Context, send sender) error {
+		return errors.Join(send(ctx), errNoReply)
+	}))
+	other := f.open()
+	from := acquire(t, other, try("k"))
+	deaf.Store(true)
+	wantIs(t, errOf(b.Transfer(t.Context(), from, try("k"))), errNoReply)
+	must(t, b.Close())
+	wantIs(t, errOf(other.Acquire(t.Context(), try("k"))), locker.ErrHeld)
+}

@@ -2,26 +2,43 @@ package etcdbackend
 
 import (
 	"context"
+	"errors"
 	"log/slog"
+	"slices"
+	"sync/atomic"
 
 	"go.uber.org/zap"
 	"go.uber.org/zap/zapcore"
+
+	"github.com/locker/locker"
+	"github.com/locker/locker/etcdbackend/internal/rpc"
 )
 
 // zapLogger forwards the client library's log to a slog.Logger instead of stderr.
-func zapLogger(to *slog.Logger) *zap.Logger {
-	return zap.New(&slogCore{to: to.With("component", "etcd client")})
+//
+// The library warns of every request that fails, even if the backend has canceled it, expects the
+// error or repeats it. The Client reports what puts a lock at risk, so those entries are for debugging.
+// Only an outage before opened is set remains a warning, because no Client exists yet.
+func zapLogger(to *slog.Logger, opened *atomic.Bool) *zap.Logger {
+	return zap.New(&slogCore{to: to.With("component", "etcd client"), opened: opened})
 }
 
 // slogCore is a zapcore.Core over a slog.Logger.
-type slogCore struct{ to *slog.Logger }
+type slogCore struct {
+	to     *slog.Logger
+	opened *atomic.Bool
+}
 
 func (c *slogCore) Enabled(level zapcore.Level) bool {
-	return c.to.Enabled(context.Background(), slogLevel(level))
+	return c.mayWarn(level) || c.to.Enabled(context.Background(), slog.LevelDebug)
+}
+
+func (c *slogCore) mayWarn(level zapcore.Level) bool {
+	return level >= zapcore.WarnLevel && !c.opened.Load()
 }
 
 func (c *slogCore) With(fields []zapcore.Field) zapcore.Core {
-	return &slogCore{to: slog.New(c.to.Handler().WithAttrs(attributes(fields)))}
+	return &slogCore{to: slog.New(c.to.Handler().WithAttrs(attributes(fields))), opened: c.opened}
 }
 
 func (c *slogCore) Check(e zapcore.Entry, checked *zapcore.CheckedEntry) *zapcore.CheckedEntry {
@@ -32,7 +49,11 @@ func (c *slogCore) Check(e zapcore.Entry, checked *zapcore.CheckedEntry) *zapcor
 }
 
 func (c *slogCore) Write(e zapcore.Entry, fields []zapcore.Field) error {
-	c.to.LogAttrs(context.Background(), slogLevel(e.Level), e.Message, attributes(fields)...)
+	level := slog.LevelDebug
+	if c.mayWarn(e.Level) && slices.ContainsFunc(fields, isOutage) {
+		level = slog.LevelWarn
+	}
+	c.to.LogAttrs(context.Background(), level, e.Message, attributes(fields)...)
 	return nil
 }
 
@@ -50,13 +71,7 @@ func attributes(fields []zapcore.Field) []slog.Attr {
 	return list
 }
 
-func slogLevel(level zapcore.Level) slog.Level {
-	switch {
-	case level >= zapcore.ErrorLevel:
-		return slog.LevelError
-	case level == zapcore.WarnLevel:
-		return slog.LevelWarn
-	default:
-		return slog.LevelDebug
-	}
+func isOutage(field zapcore.Field) bool {
+	err, ok := field.Interface.(error)
+	return ok && errors.Is(rpc.Classify(err), locker.ErrUnavailable)
 }

@@ -7,11 +7,19 @@ import (
 	"os"
 	"os/exec"
 	"strings"
+	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	clientv3 "go.etcd.io/etcd/client/v3"
+
 	"github.com/locker/locker"
+	"github.com/locker/locker/conformance"
 	"github.com/locker/locker/internal/servertest"
+	"github.com/locker/locker/internal/servertest/etcdtest"
+	"github.com/locker/locker/internal/servertest/quiettest"
 )
 
 // gRPC captures stderr at start-up, so this test inspects a child process.
@@ -58,5 +66,53 @@ func TestLoggerReceivesClientLog(t *testing.T) {
 	wantUnavailable(t, errOf(locker.OpenLocker(t.Context(), "etcd://"+refusingAddr(t), cfg)), "")
 	if !strings.Contains(log.String(), `component="etcd client"`) {
 		t.Errorf("log = %q", log.String())
+	}
+}
+
+func TestRoutineErrorsAreNotLogged(t *testing.T) {
+	t.Parallel()
+	f := shared(t)
+	network := conformance.NewNetwork()
+	defer network.Close()
+	var log quiettest.Log
+	b := etcdtest.Open(t, f.url(), locker.Config{Dial: network.DialContext, Logger: log.Logger()})
+	cycle(t, b, "k")
+
+	lease := acquire(t, b, try("k"))
+	must(t, errOf(f.admin.Revoke(t.Context(), clientv3.LeaseID(f.lastEntry("k").Lease))))
+	wantIs(t, b.Release(t.Context(), lease), locker.ErrLost) // and revokes the lease again
+
+	network.Hang()
+	wantIs(t, errOf(b.Inspect(within(t, 50*time.Millisecond), "k")), context.DeadlineExceeded)
+	network.Heal()
+	network.Reset()
+	cycle(t, b, "k")
+	must(t, b.Close())
+	log.WantEmpty(t)
+}
+
+// The application's own client has its own logger, so the request itself must not fail.
+func TestIdleLeaseThatHasRunOutIsNotRevoked(t *testing.T) {
+	t.Parallel()
+	f := shared(t)
+	var on atomic.Bool
+	var revoked sync.Map
+	b := f.dial(intercept(&on, func(ctx context.Context, req *pb.LeaseRevokeRequest, send sender) error {
+		revoked.Store(req.ID, true)
+		return send(ctx)
+	}))
+	on.Store(true)
+	var leases []int64
+	for range 2 { // the next Acquire finds the first lease, and Close the second
+		lease := acquire(t, b, try("k"))
+		leases = append(leases, f.lastEntry("k").Lease)
+		must(t, b.Release(t.Context(), lease))
+		f.clock.suspend(lease.TTL)
+	}
+	must(t, b.Close())
+	for i, id := range leases {
+		if _, ok := revoked.Load(id); ok {
+			t.Errorf("lease %d was revoked after its TTL", i)
+		}
 	}
 }

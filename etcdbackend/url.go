@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"net"
 	"strings"
+	"sync/atomic"
 	"time"
 
 	clientv3 "go.etcd.io/etcd/client/v3"
@@ -59,6 +60,8 @@ func open(ctx context.Context, cfg locker.Config) (locker.Locker, error) {
 	if err != nil {
 		return nil, wrap(ctx, "open", "", err)
 	}
+	var opened atomic.Bool
+	config.Logger = zapLogger(cfg.Logger, &opened)
 	client, err := newClient(ctx, config)
 	if err != nil {
 		return nil, wrap(ctx, "open", "", err)
@@ -72,6 +75,7 @@ func open(ctx context.Context, cfg locker.Config) (locker.Locker, error) {
 		_ = client.Close()
 		return nil, err
 	}
+	opened.Store(true)
 	b.closeClient = client.Close
 	b.conn.Supervise(dialer)
 	return b, nil
@@ -110,7 +114,6 @@ func clientConfig(cfg locker.Config) (config clientv3.Config, err error) {
 		DialTimeout:          defaultDialTimeout,
 		DialKeepAliveTime:    pingInterval,
 		DialKeepAliveTimeout: pingTimeout,
-		Logger:               zapLogger(cfg.Logger),
 	}
 	var secure urlparam.TLS
 	params := urlparam.Set{"dial_timeout": urlparam.Duration(&config.DialTimeout)}

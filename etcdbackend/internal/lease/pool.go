@@ -95,9 +95,17 @@ func (p *Pool) takeIdle(ttl time.Duration) *Lease {
 		if l.reusable() {
 			return l
 		}
-		p.discard(l, false)
+		p.discardIdle(l)
 	}
 	return nil
+}
+
+// discardIdle revokes an unused lease, unless it has run out. The client library logs a warning for
+// the revocation of a lease that has expired.
+func (p *Pool) discardIdle(l *Lease) {
+	if l.WithinTTL() {
+		p.discard(l, false)
+	}
 }
 
 // Put keeps l for reuse. No key may be attached to it, now or by a write that is still in flight.
@@ -111,7 +119,7 @@ func (p *Pool) Put(l *Lease) {
 		p.discard(l, false)
 		return
 	case len(p.idle) == maxIdle:
-		p.discard(p.idle[0], false)
+		p.discardIdle(p.idle[0])
 		p.idle = slices.Delete(p.idle, 0, 1)
 	}
 	l.reused = true
@@ -193,7 +201,7 @@ func (p *Pool) Close() {
 	p.conn.Grants.Drain(p.ctx)
 	p.mu.Lock()
 	for _, l := range p.idle {
-		p.discard(l, false)
+		p.discardIdle(l)
 	}
 	p.idle = nil
 	p.closed = true

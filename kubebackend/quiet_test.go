@@ -1,0 +1,14 @@
+package kubebackend_test
+
+import (
+	"testing"
+
+	"github.com/locker/locker/internal/servertest"
+	"github.com/locker/locker/internal/servertest/quiettest"
+)
+
+func TestQuietServiceLogsNothing(t *testing.T) {
+	servertest.Long(t)
+	t.Parallel()
+	quiettest.Run(t, servertest.Kubernetes(t).URL)
+}

@@ -1,0 +1,14 @@
+package s3backend_test
+
+import (
+	"testing"
+
+	"github.com/locker/locker/internal/servertest"
+	"github.com/locker/locker/internal/servertest/quiettest"
+)
+
+func TestQuietServiceLogsNothing(t *testing.T) {
+	servertest.Long(t)
+	t.Parallel()
+	quiettest.Run(t, servertest.S3(t).URL+"&cleanup=true")
+}

@@ -1,5 +1,5 @@
 // Package backlog lets a backend see the calls that a Client has queued behind an Acquire or a Release.
-// Whatever delays that request delays them too.
+// Whatever delays that request delays them too. It also shows the call that the request itself serves.
 package backlog
 
 import (

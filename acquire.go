@@ -132,7 +132,7 @@ func (c *Client) attempt(ctx, wait context.Context, name string, slot int, s *se
 	sent := time.Now()
 	before := c.clock.Now()
 	queued := func() []time.Time { return c.queue.deadlines(key) }
-	call := backlog.With(wait, queued)
+	call := backlog.WithCaller(backlog.With(wait, queued), ctx)
 	if s.hasWait() || s.campaigns {
 		call = pace.Persist(call)
 	}

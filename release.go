@@ -87,7 +87,7 @@ func (l *Lock) endOnce(wait context.Context, work error, dispose func() error) e
 // giveUp disposes of the lease of a lock in stateReleasing. It keeps the lease for the minimum hold,
 // or else releases it at the server.
 func (l *Lock) giveUp(ctx context.Context, minHold time.Duration) error {
-	ctx = context.WithoutCancel(ctx)
+	ctx = backlog.WithCaller(context.WithoutCancel(ctx), ctx)
 	tries := l.settings.newAttempts(0, time.Until(l.lastDeadline()))
 	err := l.stopRenewals(tries.retryUntil)
 	renewalsStopped := err == nil

@@ -29,6 +29,9 @@ func (b *Backend) Acquire(ctx context.Context, req locker.Request) (lease locker
 		a := acquisition{Backend: b, req: req, began: time.Now()}
 		var err error
 		lease, err = a.run(ctx)
+		if err != nil && a.atRisk && hasLeft(ctx) {
+			b.noteLostCall(req.Key, a.began)
+		}
 		_, plainlyHeld := err.(*locker.HeldError) //nolint:errorlint // a plain result stays plain
 		switch {
 		case err == nil, plainlyHeld:
@@ -63,6 +66,7 @@ type acquisition struct {
 	lookTook time.Duration // how long that took
 
 	follows *lastRelease // this Backend's release that preceded the latest look, or nil
+	atRisk  bool         // it has made a pause that is to blame if the caller gives up
 	demand  *demand      // nil until the key is refused
 }
 
@@ -91,6 +95,7 @@ func (a *acquisition) run(ctx context.Context) (locker.Lease, error) {
 			return locker.Lease{}, err
 		case errors.Is(err, locker.ErrHeld):
 			held = err
+			a.atRisk = false // the pause has served another process
 			nextNotice := a.noteRefusal(a.seen.Token)
 			if overtaken := !nextNotice.IsZero(); overtaken {
 				delay = min(delay, a.overtakenDelay())
@@ -190,6 +195,8 @@ func (a *acquisition) noteGrant(lease *locker.Lease, took time.Duration) {
 	state.turn = a.turnOf(*lease, a.seen.Token, time.Now().Add(-took))
 	state.granted = time.Now()
 	state.grantTook = took
+	state.called = a.began
+	state.atRisk = a.atRisk
 	lease.State = state
 	if d, ok := a.demands.get(lease.Key); ok {
 		d.satisfy()

@@ -26,8 +26,8 @@ type Options struct {
 	// microseconds, so they survive a loss of data unless its clock is also set back. With a
 	// [CoarseClock], that clock must also have advanced since the last grant.
 	Fencing locker.Fencing
-	// Logger receives a warning if unused records cannot be deleted, or if the store's clock seems too
-	// coarse. It may be nil.
+	// Logger receives a warning if unused records cannot be deleted other than in an outage, or if the
+	// store's clock seems too coarse. It may be nil.
 	Logger *slog.Logger
 }
 
@@ -53,11 +53,12 @@ type Backend struct {
 	allowance  time.Duration // its resolution and skew
 	prunes     bool          // records are deleted without a floor
 
-	finished  backend.Finished     // requests that must not be granted again
-	released  backend.Finished     // leases that this Backend has released, or may have
-	releases  recent[*lastRelease] // by key; see turn.go
-	demands   recent[*demand]      // by key; see notice.go
-	senders   recent[string]       // by the ID of a Transfer's request, the ID whose record it replaces
+	finished  backend.Finished      // requests that must not be granted again
+	released  backend.Finished      // leases that this Backend has released, or may have
+	releases  recent[*lastRelease]  // by key; see turn.go
+	demands   recent[*demand]       // by key; see notice.go
+	limits    recent[time.Duration] // by key; see caller.go
+	senders   recent[string]        // by the ID of a Transfer's request, the ID whose record it replaces
 	received  backend.Received
 	waiters   waiters
 	followers followers
@@ -85,6 +86,7 @@ func New(ctx context.Context, store Store, opts Options) (*Backend, error) {
 	b.followers.byKey = make(map[string]*follower)
 	b.releases.lifetime = max(b.turnLength(), pace.Silence)
 	b.demands.lifetime = b.turnLength()
+	b.limits.lifetime = limitLifetime
 	if records, ok := store.(locker.RecordStore); ok {
 		b.records = records
 	} else {

@@ -11,7 +11,7 @@
 // queued. A Backend that keeps reacquiring a key leaves it free for about one poll interval in
 // sixteen. If Acquire has no time for that pause, the next Release makes it. The pause is shortened to
 // fit the deadlines of the process's own calls, unless another process keeps being overtaken and has
-// said so in a record of its own.
+// said so in a record of its own. No pause outlasts its caller's context.
 //
 // Only the store's clock decides when a lease expires. Setting it forward shortens leases.
 //

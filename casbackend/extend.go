@@ -140,6 +140,8 @@ type lastWrite struct {
 	turn      turn          // to which the grant belongs
 	granted   time.Time     // when Acquire got the lease; zero after a Transfer
 	grantTook time.Duration // how long the look took that got the lease
+	called    time.Time     // when that Acquire began
+	atRisk    bool          // see acquisition.atRisk
 }
 
 // outdated returns the state of a lease whose record must be read before the next write.

@@ -14,7 +14,7 @@ import (
 // of about pollsPerTurn poll intervals, and leaves the key free for the last of those.
 //
 // The next Acquire makes that pause, as far as it has time. If it cuts the pause short, the Release of
-// its lease makes another.
+// its lease makes another, as far as its caller has time; see caller.go.
 const pollsPerTurn = 16
 
 // maxCutShort ends a turn without a whole pause, because some callers never have time for one.
@@ -59,6 +59,7 @@ type lastRelease struct {
 	token     uint64
 	grantTook time.Duration             // an estimate for the next grant
 	demanded  bool                      // a notice says that another process waits
+	left      bool                      // its caller had given up
 	ended     atomic.Pointer[time.Time] // when the store replied; nil until then
 }
 
@@ -93,9 +94,16 @@ func (a *acquisition) giveWay(ctx context.Context) {
 		case a.req.NoWait: // a try that is put off could collide with the next
 			return 0
 		}
+		if _, limited := a.hiddenLimit(ctx, a.req.Key); limited {
+			return 0
+		}
 		own, _ := ctx.Deadline()
 		queue := append([]time.Time{own}, backlog.Deadlines(ctx)...)
-		return min(harmlessPause(queue, began, last.longestHold), a.timeToSpare(ctx))
+		timeLeft := min(harmlessPause(queue, began, last.longestHold), a.timeToSpare(ctx))
+		if timeLeft > 0 && !last.left { // some work always runs until its context ends
+			a.atRisk = true
+		}
+		return timeLeft
 	})
 }
 
@@ -127,7 +135,10 @@ func (a *acquisition) turnOf(lease locker.Lease, previous uint64, sent time.Time
 // the key for one poll.
 func (b *Backend) releaseInTurn(ctx context.Context, lease locker.Lease) error {
 	state, _ := lease.State.(lastWrite)
-	last := &lastRelease{turn: state.turn, token: lease.Token, grantTook: state.grantTook}
+	last := &lastRelease{turn: state.turn, token: lease.Token, grantTook: state.grantTook, left: hasLeft(ctx)}
+	if state.atRisk && last.left {
+		b.noteLostCall(lease.Key, state.called)
+	}
 	if !state.granted.IsZero() {
 		hold := time.Since(state.granted) + state.grantTook
 		last.held += hold
@@ -142,15 +153,35 @@ func (b *Backend) releaseInTurn(ctx context.Context, lease locker.Lease) error {
 	b.releases.put(lease.Key, last)
 	err := b.release(ctx, lease)
 	last.ended.Store(new(time.Now()))
-	if err != nil || !owesPause {
-		return err
+	if err == nil && owesPause && !hasLeft(ctx) {
+		b.pauseAfterRelease(ctx, lease.Key, last, state.called)
 	}
+	return err
+}
+
+// pauseAfterRelease keeps the caller from the key for one poll, or for as long as it has time. Its
+// Acquire began at called.
+func (b *Backend) pauseAfterRelease(ctx context.Context, key string, last *lastRelease, called time.Time) {
 	began := time.Now()
-	pauseWhile(ctx, b.opts.PollInterval, func() time.Duration {
-		if last.demanded {
+	length := b.opts.PollInterval
+	if deadline, ok := backlog.Caller(ctx).Deadline(); ok {
+		length = min(length, shareUntil(deadline, began))
+	}
+	limit, limited := b.hiddenLimit(ctx, key)
+	outlived := began.Sub(called) > limit // so the lost call was canceled for some other reason
+	if limited && !outlived && !last.demanded {
+		length = min(length, shareUntil(called.Add(limit), began))
+	}
+	pauseWhile(ctx, length, func() time.Duration {
+		switch {
+		case hasLeft(ctx):
+			return 0
+		case last.demanded:
 			return forever
 		}
 		return harmlessPause(backlog.Deadlines(ctx), began, last.longestHold)
 	})
-	return nil
+	if hasLeft(ctx) && !last.demanded {
+		b.noteLostCall(key, called)
+	}
 }

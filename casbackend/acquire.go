@@ -65,6 +65,9 @@ type acquisition struct {
 	seen     Entry         // by the latest look
 	lookTook time.Duration // how long that took
 
+	lostRace bool      // its latest write has met a conflict
+	beaten   time.Time // when it last found that a rival had won such a race; zero if none has
+
 	follows *lastRelease // this Backend's release that preceded the latest look, or nil
 	atRisk  bool         // it has made a pause that is to blame if the caller gives up
 	demand  *demand      // nil until the key is refused
@@ -102,7 +105,11 @@ func (a *acquisition) run(ctx context.Context) (locker.Lease, error) {
 			}
 			w.pause(ctx, jitter(delay), a.seen, a.lookBy(ctx, nextNotice))
 			delay = min(pollGrowth*delay, a.opts.PollInterval)
-		case held == nil, ctx.Err() == nil: // anything but the end of a wait
+		case ctx.Err() == nil: // anything but the end of a wait
+			return locker.Lease{}, err
+		case a.keepsLosing():
+			return locker.Lease{}, fmt.Errorf("%w: %w", ctx.Err(), &locker.HeldError{Key: a.req.Key})
+		case held == nil: // it has learned nothing about the key
 			return locker.Lease{}, err
 		case time.Since(start) > pace.Silence: // the wait ended while the store was silent
 			return locker.Lease{}, backend.Unavailable(err)
@@ -110,6 +117,23 @@ func (a *acquisition) run(ctx context.Context) (locker.Lease, error) {
 			return locker.Lease{}, fmt.Errorf("%w: %w", ctx.Err(), held)
 		}
 	}
+}
+
+// keepsLosing reports whether a rival has just beaten the call to the key. One that releases it within
+// a round trip is never seen as its holder. The call may since have backed off for up to a poll.
+func (a *acquisition) keepsLosing() bool {
+	return !a.beaten.IsZero() && time.Since(a.beaten) <= a.opts.PollInterval+pace.Silence
+}
+
+// see records a look at the key. A conflict alone is no evidence of a rival, because a blocked record
+// causes one too.
+func (a *acquisition) see(e Entry) {
+	grantedMeanwhile := e.Token != a.seen.Token && e.ID != "" && e.ID != a.req.ID
+	if a.lostRace && grantedMeanwhile {
+		a.beaten = time.Now()
+	}
+	a.lostRace = false
+	a.seen = e
 }
 
 // timerSlack allows for a timer that fires late on a busy machine.
@@ -162,7 +186,7 @@ func (a *acquisition) try(ctx context.Context) (locker.Lease, error) {
 
 // decide grants the lease if e, which was just read, allows it.
 func (a *acquisition) decide(ctx context.Context, lease *locker.Lease, e Entry) error {
-	a.seen = e
+	a.see(e)
 	switch {
 	case a.finished.Has(lease.ID): // checked after the read: see withdraw
 		return errFinished
@@ -170,6 +194,7 @@ func (a *acquisition) decide(ctx context.Context, lease *locker.Lease, e Entry) 
 		lease.Token = e.Token
 		a.wrote = true
 	case e.held():
+		a.beaten = time.Time{} // the refusal says more
 		return &locker.HeldError{Key: lease.Key, Holder: e.Holder, Remaining: e.remaining()}
 	case e.Version == "" && a.prunes:
 		return a.create(ctx, e)
@@ -178,12 +203,12 @@ func (a *acquisition) decide(ctx context.Context, lease *locker.Lease, e Entry) 
 	}
 	start := time.Now()
 	err := a.grant(ctx, lease, e.Version)
-	lostRace := errors.Is(err, ErrConflict)
-	wroteNothing := lostRace || errors.Is(err, locker.ErrRefused)
+	a.lostRace = errors.Is(err, ErrConflict)
+	wroteNothing := a.lostRace || errors.Is(err, locker.ErrRefused)
 	if !wroteNothing {
 		a.wrote = true
 	}
-	if lostRace && !a.req.NoWait {
+	if a.lostRace && !a.req.NoWait {
 		a.noteLostRace(e.Token, time.Since(start))
 	}
 	return err

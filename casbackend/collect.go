@@ -3,9 +3,12 @@ package casbackend
 import (
 	"context"
 	"errors"
+	"log/slog"
+	"net"
 	"slices"
 	"time"
 
+	"github.com/locker/locker"
 	"github.com/locker/locker/internal/pace"
 )
 
@@ -114,10 +117,21 @@ func (c collector) collectBatch(ctx context.Context) []Entry {
 	if err == nil {
 		return entries
 	}
-	if ctx.Err() == nil {
-		c.opts.Logger.WarnContext(ctx, "cannot delete unused lock records", "backend", c.opts.Name, "error", err)
+	if ctx.Err() != nil {
+		return nil
 	}
+	level := slog.LevelWarn
+	if bounded.Err() != nil || isOutage(err) { // a later scan deletes the records
+		level = slog.LevelDebug
+	}
+	c.opts.Logger.Log(ctx, level, "cannot delete unused lock records", "backend", c.opts.Name, "error", err)
 	return nil
+}
+
+// isOutage reports whether err can pass by itself. A Store need not mark a network error as such.
+func isOutage(err error) bool {
+	_, network := errors.AsType[*net.OpError](err)
+	return network || errors.Is(err, locker.ErrUnavailable) || errors.Is(err, ErrTransient)
 }
 
 func (b *Backend) deleteBelowFloor(ctx context.Context, entries []Entry) ([]Entry, error) {

@@ -4,6 +4,8 @@ import (
 	"context"
 	"errors"
 
+	clientv3 "go.etcd.io/etcd/client/v3"
+
 	"github.com/locker/locker"
 	"github.com/locker/locker/etcdbackend/internal/queue"
 	"github.com/locker/locker/internal/backend"
@@ -48,6 +50,10 @@ func (b *Backend) Transfer(ctx context.Context, from locker.Lease, to locker.Req
 		}
 		r.state = stateHeld
 		held = r.granted()
+		if former := r.seized; former != clientv3.NoLease {
+			r.seized = clientv3.NoLease
+			b.gate.Go(func(ctx context.Context) { b.followFormerLease(ctx, r, former) })
+		}
 		return b.conn.Mixed()
 	})
 	return held, err
@@ -97,7 +103,7 @@ func (b *Backend) takeEntry(ctx context.Context, from locker.Lease, r *request) 
 		if usable && e.Lease == r.lease.ID { // an earlier call has moved it
 			return nil
 		}
-		if backend.Revokes(from) { // the holder can renew its lease until the move
+		if backend.Revokes(from) { // see revocation.go
 			granted, err := b.leases.GrantedTTL(ctx, e.Lease)
 			if err != nil {
 				return err
@@ -154,6 +160,7 @@ func (b *Backend) move(ctx context.Context, from locker.Lease, e queue.Entry, r 
 	r.ticket = b.queues.Successor(e, r.lease.ID, queue.Value{ID: r.ID, Holder: r.Holder, Owner: b.id})
 	r.moveSent = true
 	if backend.Revokes(from) && e.ID == from.ID {
+		r.seized = e.Lease
 		return b.queues.Seize(ctx, e, r.ticket) // the holder revokes its lease, which has the notice
 	}
 	if err := b.queues.Move(ctx, e, r.ticket); err != nil {

@@ -1,0 +1,66 @@
+package etcdbackend
+
+import (
+	"context"
+	"time"
+
+	clientv3 "go.etcd.io/etcd/client/v3"
+
+	"github.com/locker/locker"
+	"github.com/locker/locker/etcdbackend/internal/rpc"
+	"github.com/locker/locker/internal/pace"
+)
+
+// A revocation moves the holder's entry to a lease with the holder's whole TTL, and not with the time
+// that it has left. A keepalive does not go through Raft, so one that was sent before the move can renew
+// the former lease after any reading of it, and the holder may count it. The surplus is given back
+// once that is ruled out.
+
+// formerLeasePoll is how often a revocation reads the holder's former lease.
+const formerLeasePoll = 250 * time.Millisecond
+
+// followFormerLease makes r, which has revoked a lock, end with the holder's former lease. If anything
+// fails, r keeps the key for its own TTL, which is safe.
+func (b *Backend) followFormerLease(ctx context.Context, r *request, former clientv3.LeaseID) {
+	settled := time.Now().Add(rpc.Timeout) // the holder has given up its keepalives by then
+	var expiresBy time.Time                // if it was in its last second at the latest reading
+	for {
+		asked := time.Now()
+		left, exists, err := b.leases.Left(ctx, former)
+		switch {
+		case err != nil:
+			return
+		case !exists:
+			// A holder that is alive revokes its lease at once, while its work is still stopping.
+			if ranOut := !expiresBy.IsZero(); ranOut && pace.Sleep(ctx, time.Until(expiresBy)) {
+				_ = b.release(ctx, r)
+			}
+			return
+		case asked.After(settled) && left > b.minTTL:
+			b.shorten(ctx, r, left+time.Second) // left is rounded down
+			return
+		case left > 0:
+			expiresBy = time.Time{}
+		case expiresBy.IsZero():
+			expiresBy = time.Now().Add(time.Second)
+		}
+		if !pace.Sleep(ctx, formerLeasePoll) {
+			return
+		}
+	}
+}
+
+// shorten moves the entry of r to a new lease with the given TTL.
+func (b *Backend) shorten(ctx context.Context, r *request, ttl time.Duration) {
+	if err := r.lock(ctx, nil); err != nil {
+		return
+	}
+	defer r.unlock()
+	if r.state != stateHeld || r.withdrawn() {
+		return
+	}
+	r.TTL = ttl
+	if err := b.takeEntry(ctx, locker.Lease{Key: r.Key, ID: r.ID, Token: uint64(r.ticket.Revision)}, r); err == nil {
+		b.discardSuperseded(r)
+	}
+}

@@ -34,12 +34,12 @@ func (s *state) doubtful(j Job) bool {
 }
 
 // lostRun returns a warning for a call that is about to run, if the doubtful skip before it has cost
-// the schedule a run. Otherwise it returns "".
-func (s *state) lostRun(j Job) string {
+// the schedule a run.
+func (s *state) lostRun(j Job) (w warning, lost bool) {
 	skipped := j
 	skipped.At = s.DoubtfulSkip
 	if j.Force || skipped.At.IsZero() || !s.doubtful(skipped) { // the settings may have been corrected
-		return ""
+		return w, false
 	}
 	succeeded := s.LastSuccess.Started
 	localPeriodEnded := j.inLaterLocalPeriod(j.At, skipped.At)
@@ -48,13 +48,11 @@ func (s *state) lostRun(j Job) string {
 	retried := j.At.Sub(skipped.At) < j.shortest()*3/4
 	switch {
 	case s.missesLocalPeriod(skipped) && localPeriodEnded && !onlyMoved:
-		return "an earlier start was skipped, which left a period of this host's time zone without a run; " +
-			"periods are in UTC unless you set the zone (Job.Location, or --time-zone)"
+		return zoneWarning(skipped), true
 	case j.spansPeriod(succeeded, skipped.At, nearBoundary) && !retried:
-		return "an earlier start was skipped just before a new period, and nothing ran in its place; " +
-			"move the boundary between periods away from the scheduled time (Job.Offset, or --period-offset)"
+		return boundaryWarning(skipped, j.periodName(j.At)), true
 	}
-	return ""
+	return w, false
 }
 
 // missesLocalPeriod reports whether skipping a job whose periods are in UTC may leave a period of the

@@ -26,16 +26,17 @@ type gaps struct {
 	BeforeBackfill *time.Time `json:"before_backfill,omitempty"` // omitzero would drop the zero time
 }
 
-// noteGaps records what a run of period leaves behind. It is called before that run becomes s.Last.
-func (s *state) noteGaps(period string, j Job) {
+// noteGaps records what a leaves behind. It is called before its period begins.
+func (s *state) noteGaps(a Attempt, j Job) {
+	period := a.Period
 	if j.length() != "" && s.isNew(period) {
-		s.Missed = latestGaps(s.Missed, s.missedBefore(j)...)
+		s.Missed = latestGaps(s.Missed, s.missedBefore(j, a.Started)...)
 		s.FirstCall = j.At.UTC()
 	}
 	if s.isNew(period) {
 		s.NewestForced = j.Force
 	}
-	s.Unfinished = slices.DeleteFunc(s.unfinishedPeriods(), samePeriod(period))
+	s.Unfinished = slices.DeleteFunc(s.Unfinished, samePeriod(period))
 	s.Missed = slices.DeleteFunc(s.Missed, samePeriod(period))
 }
 
@@ -94,19 +95,23 @@ func (s *state) newestStart(j Job) (start time.Time, ok bool) {
 	return start, j.start(start.Add(j.Offset)).Equal(start)
 }
 
-// missedBefore returns up to maxGaps periods between the newest and that of the call.
-func (s *state) missedBefore(j Job) (missed []string) {
+// missedBefore returns up to maxGaps periods between the newest and that of the call. It leaves out
+// those that have not begun by now, which would crowd out the real ones after a mistyped date.
+func (s *state) missedBefore(j Job, now time.Time) (missed []string) {
 	newest, ok := s.newestStart(j)
 	if !ok {
 		return nil
 	}
-	start := j.start(j.At)
-	for range maxGaps {
-		start = j.start(start.Add(j.Offset - time.Nanosecond))
-		if !start.After(newest) {
-			break
+	previous := func(start time.Time) time.Time { return j.start(start.Add(j.Offset - time.Nanosecond)) }
+	start := previous(j.start(j.At))
+	if current := j.start(now); start.After(current) {
+		start = current
+	}
+	for ; start.After(newest) && len(missed) < maxGaps; start = previous(start) {
+		period := start.Format(time.RFC3339Nano)
+		if !slices.ContainsFunc(s.Unfinished, samePeriod(period)) { // forgetFuture can set the newest period back
+			missed = append(missed, period)
 		}
-		missed = append(missed, start.Format(time.RFC3339Nano))
 	}
 	return missed
 }

@@ -166,6 +166,22 @@ func (s *state) checkClock(j Job, now time.Time) error {
 	return nil
 }
 
+// blockedSchedule returns an error that matches ErrFuture if a mistyped date blocks the schedule. Unlike
+// checkClock it does not know the job's settings. So it allows for any offset, and for a schedule that
+// always names a period ahead.
+func (s *state) blockedSchedule(now time.Time) error {
+	length, known := longestPeriod(s.Length)
+	if !known || !isFuture(s.NewestPeriod, now, -length) {
+		return nil
+	}
+	alsoAhead := func(period string) bool { return period != s.NewestPeriod && isFuture(period, now, 0) }
+	if runsAhead := !s.NewestForced && slices.ContainsFunc(s.Succeeded, alsoAhead); runsAhead {
+		return nil
+	}
+	return fmt.Errorf("%w: the period %s has been run, so earlier ones are refused; "+
+		"to undo that, run the job once with --force, or with Job.Force", ErrFuture, s.NewestPeriod)
+}
+
 // forgetFuture removes the periods that checkClock objects to.
 func (s *state) forgetFuture(j Job, now time.Time) {
 	if s.NewestPeriod == "" || s.checkClock(j, now) == nil {

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"regexp"
+	"strconv"
 	"strings"
 	"time"
 )
@@ -13,6 +14,8 @@ const maxPeriodLength = 128
 
 // shortestMonth limits the Offset of a job with Months.
 const shortestMonth = 28 * 24 * time.Hour
+
+const longestMonth = 31 * 24 * time.Hour
 
 // PeriodAt returns the name of the period for a call at the given time, or "" if the job has none.
 // To fix the period before waiting for the lock that you pass to [Job.DoLocked], set [Job.At].
@@ -58,6 +61,16 @@ func (j Job) length() string {
 		return fmt.Sprint(j.Months, "mo")
 	}
 	return ""
+}
+
+// longestPeriod returns about the longest period of a job with the given [Job.length].
+func longestPeriod(length string) (_ time.Duration, ok bool) {
+	if count, inMonths := strings.CutSuffix(length, "mo"); inMonths {
+		months, err := strconv.Atoi(count)
+		return time.Duration(months) * longestMonth, err == nil
+	}
+	every, err := time.ParseDuration(length)
+	return every, err == nil
 }
 
 // shortest returns about the length of the shortest period.

@@ -9,7 +9,6 @@ import (
 	"time"
 
 	"github.com/locker/locker"
-	"github.com/locker/locker/internal/locklog"
 )
 
 // takeoverGap is how far a run advances the record's sequence number when it takes over from a run
@@ -63,13 +62,11 @@ func (r *runner) run(ctx context.Context, lock *locker.Lock) error {
 	if ctx.Err() != nil {
 		return context.Cause(ctx)
 	}
-	if warning := r.state.lostRun(r.job); warning != "" {
-		r.warn(ctx, warning, "skipped", r.state.DoubtfulSkip.In(hostZone()).Format(time.RFC3339))
+	if w, lost := r.state.lostRun(r.job); lost {
+		w.log(ctx, r.job.Key)
 	}
 	if r.state.isLateRetry(r.period, r.job) {
-		r.warn(ctx, "this run counts for a new period, and leaves an earlier one unfinished; "+
-			"to backfill that, use Job.At and Job.Force, or repeat the command with these flags",
-			"period", r.period, "flags", "--period "+r.state.NewestPeriod+" --force")
+		lateRetryWarning(r.state.NewestPeriod).log(ctx, r.job.Key)
 	}
 	r.state.begin(attempt, r.job)
 	if err := r.write(ctx); err != nil {
@@ -98,10 +95,6 @@ func (r *runner) newAttempt() Attempt {
 	}
 }
 
-func (r *runner) warn(ctx context.Context, message string, args ...any) {
-	locklog.From(ctx).WarnContext(ctx, message, append([]any{"key", r.job.Key}, args...)...)
-}
-
 // skip ends a call whose period was not admitted, and warns if its work seems to be left undone.
 func (r *runner) skip(ctx context.Context, reason error) error {
 	if errors.Is(reason, ErrSucceeded) {
@@ -125,8 +118,7 @@ func (r *runner) skip(ctx context.Context, reason error) error {
 		}
 	}
 	if r.state.leftUndone(r.job, r.period) {
-		r.warn(ctx, "the job was skipped, although its period may never have run; to run it, use Job.Force or --force",
-			"period", r.period, "newest", r.state.NewestPeriod)
+		supersededWarning(r.period, r.state.NewestPeriod).log(ctx, r.job.Key)
 	}
 	r.skipped = true
 	return r.job.fail(reason)

@@ -123,7 +123,7 @@ func (s *state) countFailure(a Attempt) {
 
 // begin records that the work of a is about to start.
 func (s *state) begin(a Attempt, j Job) {
-	s.noteGaps(a.Period, j)
+	s.Unfinished = s.unfinishedPeriods()
 	s.Last, s.Recovered = a, false
 	s.DoubtfulSkip = time.Time{}
 	if a.Period == "" {
@@ -132,6 +132,7 @@ func (s *state) begin(a Attempt, j Job) {
 	if j.Force {
 		s.forgetFuture(j, a.Started)
 	}
+	s.noteGaps(a, j)
 	if s.lengthDiffers(j.length()) && s.CheckpointPeriod == a.Period {
 		s.CheckpointPeriod = "" // the name now means another period
 	}

@@ -1,6 +1,7 @@
 package job
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"time"
@@ -28,8 +29,8 @@ type Status struct {
 	Unfinished, Missed []string
 	// Checkpoint is the saved checkpoint, if any.
 	Checkpoint []byte
-	// Err matches [ErrFuture] if Last or LastSuccess is from the future. The age of the last success
-	// then means nothing, so alert on Err too.
+	// Err matches [ErrFuture] if Last or LastSuccess is from the future, or if a period far ahead has
+	// been run by mistake. The age of the last success then means nothing, so alert on Err too.
 	Err error
 }
 
@@ -75,9 +76,11 @@ func (j Job) Status(ctx context.Context, client *locker.Client) (Status, error) 
 }
 
 func (s state) status(running bool) Status {
+	now := time.Now()
+	future := cmp.Or(futureRun(now, s.Last, s.LastSuccess), s.blockedSchedule(now))
 	return Status{
 		Running: running, Last: s.Last, LastSuccess: s.LastSuccess, LastFailure: s.LastFailure,
-		Failures: s.Failures, Checkpoint: s.checkpoint, Err: futureRun(time.Now(), s.Last, s.LastSuccess),
+		Failures: s.Failures, Checkpoint: s.checkpoint, Err: future,
 		NewestSuccess: s.newestSuccess(), Unfinished: s.unfinishedPeriods(), Missed: s.Missed,
 	}
 }

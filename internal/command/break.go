@@ -18,7 +18,8 @@ import (
 const breakHelp = `Revokes a lock, after asking for confirmation.
 
 With --safe, the key stays locked until the holder's "locker run" has stopped
-its job, or its lease has run out. Break waits for that, for up to a minute.
+its job, or its lease has run out. Break waits for that, for up to a minute,
+and then says if the key is still locked. A job's --min-hold keeps it locked.
 Readers, advisory locks and Redlock have no safe form.
 
 Without --safe, the next waiter gets the lock at once, possibly before the
@@ -112,11 +113,12 @@ func breakLock(ctx context.Context, l locker.Locker, key string, o breakOptions)
 			return err
 		}
 	}
+	free := true
 	switch {
 	case h.Readers > 0:
 		return breakReaders(ctx, l, breaker, h)
 	case o.safe:
-		err = breakSafely(ctx, l, key, h.Token)
+		free, err = breakSafely(ctx, l, key, h.Token)
 	default:
 		err = breaker.Break(ctx, h.Holding)
 	}
@@ -124,7 +126,7 @@ func breakLock(ctx context.Context, l locker.Locker, key string, o breakOptions)
 	case errors.Is(err, locker.ErrLost):
 		printMessage("%s was already released", lock)
 		return exitError(exitNo)
-	case err != nil:
+	case err != nil, !free: // revoke has said that the key is still locked
 		return err
 	}
 	_, err = fmt.Println("revoked:", lock)
@@ -132,8 +134,7 @@ func breakLock(ctx context.Context, l locker.Locker, key string, o breakOptions)
 }
 
 // breakSafely revokes the grant with the given token, and waits until its key is free.
-func breakSafely(ctx context.Context, l locker.Locker, key string, token uint64) error {
-	defer afterLongWait(func(context.Context) { printMessage("waiting until the holder has stopped or its lease has run out") })()
+func breakSafely(ctx context.Context, l locker.Locker, key string, token uint64) (free bool, _ error) {
 	find := func(ctx context.Context) (locker.Holding, error) {
 		h, err := inspect(ctx, l, key)
 		if err == nil && h.Token != token {

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"io"
 	"os"
+	"slices"
 	"strings"
 	"sync"
 	"time"
@@ -21,7 +22,14 @@ var commandName = "locker"
 // printMessage prints one line on standard error.
 func printMessage(format string, args ...any) {
 	text := redactArgs(derivedKey.Replace(fmt.Sprintf(format, args...)), os.Args[1:])
-	fmt.Fprintf(os.Stderr, "%s: %s\n", commandName, printable(strings.ReplaceAll(text, "\n", "; ")))
+	fmt.Fprintf(os.Stderr, "%s: %s\n", commandName, printable(oneLine(text)))
+}
+
+// oneLine joins the lines of an error. pgx puts each attempt to connect on an indented line, and makes
+// the same attempt with and without TLS.
+func oneLine(text string) string {
+	lines := slices.Compact(strings.Split(strings.ReplaceAll(text, "\n\t", "\n"), "\n"))
+	return strings.ReplaceAll(strings.Join(lines, "; "), ":; ", ": ")
 }
 
 // warned holds the warnings printed so far, because opening a backend repeats those about its URL.

@@ -110,7 +110,7 @@ func TestRunAfterALostLocalDayWarns(t *testing.T) {
 		j.prints(line+" --period 2020-01-02T23:30:00Z false 2>&1", 0, "")
 		next := j.start(line + " --period 2020-01-03T23:30:00Z echo ran")
 		next.ends(0, "ran")
-		if strings.Contains(next.output(), "set the zone") != want {
+		if strings.Contains(next.output(), "--time-zone America/New_York") != want {
 			t.Errorf("%q: got %q, want a warning: %v", flags, next.output(), want)
 		}
 	}
@@ -289,12 +289,12 @@ func TestLateRetryAndItsBackfill(t *testing.T) {
 	j.start(line+`true && locker status k --max-age 26h`).ends(0, "")
 }
 
-// The default directory is the user's real one, so these commands only read.
+// The default directory is the user's real one, so only commands that read may run in it.
 func TestDefaultDirectoryIsNamed(t *testing.T) {
 	t.Parallel()
 	j := newRecorded(t)
 	local := func(args string) string { return "env -u LOCKER_URL locker " + args + " " + rand.Text() }
-	for _, args := range []string{"show", "show --permits 2", "status", "break", "reset"} {
+	for _, args := range []string{"show", "show --permits 2", "status"} {
 		j.start(local(args)).ends(exitNo, "local directory")
 		j.start(local(args+" --verbose")).ends(exitNo, "local directory")
 	}

@@ -18,7 +18,7 @@ code is 76 if the lock had already ended.
 
 A step that still runs under the lock is stopped. The key stays locked until
 that step has ended or its TTL has run out. Release waits for that, for up to
-a minute.
+a minute, and then says if the key is still locked.
 
 Example:
   locker release "$ticket"`
@@ -57,7 +57,7 @@ func releaseCommand() *cli.Command {
 
 func releaseTicket(ctx context.Context, l locker.Locker, t ticket.Fields) error {
 	find := func(ctx context.Context) (locker.Holding, error) { return findTicket(ctx, l, t) }
-	err := revoke(ctx, l, find, time.Minute)
+	_, err := revoke(ctx, l, find, time.Minute)
 	if errors.Is(err, locker.ErrLost) {
 		printMessage("%s", ticketEnded(t))
 		return exitError(exitLost)

@@ -3,11 +3,14 @@ package command
 import (
 	"context"
 	"errors"
+	"fmt"
+	"strings"
 	"time"
 
 	"github.com/locker/locker"
 	lockerbackend "github.com/locker/locker/internal/backend"
 	"github.com/locker/locker/internal/pace"
+	"github.com/locker/locker/internal/shellword"
 	"github.com/locker/locker/internal/ticket"
 )
 
@@ -24,28 +27,34 @@ const (
 type finder func(context.Context) (locker.Holding, error)
 
 // revoke ends a grant, and lets no other holder start beside its work. It waits for up to limit until
-// the key is free. It returns ErrLost if the grant had ended before. The backend must be a Transferer.
-func revoke(ctx context.Context, l locker.Locker, find finder, limit time.Duration) error {
+// the key is free, and reports whether it is. It returns ErrLost if the grant had ended before. The backend
+// must be a Transferer.
+func revoke(ctx context.Context, l locker.Locker, find finder, limit time.Duration) (free bool, _ error) {
 	r := revocation{locker: l, find: find}
 	began, replied := time.Now(), time.Now()
+	explained := !showAdvice
 	for ctx.Err() == nil {
 		free, err := r.advance(ctx)
 		givesUp := err != nil || time.Since(began) > limit
 		switch {
 		case free:
-			return nil
+			return true, nil
 		case isOutage(err) && time.Since(replied) < outageWait:
 		case r.revoked && givesUp:
-			printMessage("the lock is revoked, and the key frees itself within %s", shortDuration(time.Until(r.expires)))
-			return nil
+			printMessage("%s", r.stillLocked())
+			return false, nil
 		case err != nil:
-			return err
+			return false, err
 		default:
 			replied = time.Now()
 		}
+		if !explained && r.revoked && time.Since(began) > longWait {
+			printMessage("%s; waiting until the holder has stopped, for up to %s", r.stillLocked(), shortDuration(limit))
+			explained = true
+		}
 		pace.Sleep(ctx, revokePoll)
 	}
-	return ctx.Err()
+	return false, ctx.Err()
 }
 
 // revocation is the progress of revoke.
@@ -53,9 +62,26 @@ type revocation struct {
 	locker locker.Locker
 	find   finder
 
-	found   bool      // the grant has been seen
-	revoked bool      // its holder can no longer renew it
-	expires time.Time // of its lease, at the latest look
+	found   bool           // the grant has been seen
+	revoked bool           // its holder can no longer renew it
+	held    locker.Holding // at the latest look
+	expires time.Time      // of its lease, at the latest look
+}
+
+// stillLocked describes a key whose lock is revoked.
+func (r *revocation) stillLocked() string {
+	left := time.Until(r.expires) + r.locker.Capabilities().Expiry
+	return fmt.Sprintf("%s is still locked: its lock is revoked, and it frees itself within %s; "+
+		"if the job has ended, free it now without --safe, on the same URL: locker break --yes --token %d -- %s",
+		display(r.held.Key), shortBound(left), r.held.Token, shellword.Quote(display(r.held.Key)))
+}
+
+// shortBound rounds d up to seconds, or to minutes if it is long.
+func shortBound(d time.Duration) string {
+	if d < 2*time.Minute {
+		return (max(d, 1) + time.Second - 1).Truncate(time.Second).String()
+	}
+	return strings.TrimSuffix((d + time.Minute - 1).Truncate(time.Minute).String(), "0s")
 }
 
 // advance looks at the grant, and takes it from its holder if it still has one. It reports whether
@@ -75,6 +101,7 @@ func (r *revocation) advance(ctx context.Context) (free bool, err error) {
 	}
 	id := ticket.ID(held.ID)
 	r.found = true
+	r.held = held
 	r.expires = time.Now().Add(held.Remaining)
 	r.revoked = id.IsRevoked()
 	if r.revoked {

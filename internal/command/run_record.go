@@ -10,9 +10,11 @@ import (
 	"strconv"
 	"strings"
 	"syscall"
+	"time"
 
 	"github.com/locker/locker"
 	backendutil "github.com/locker/locker/internal/backend"
+	"github.com/locker/locker/internal/shellword"
 	jobs "github.com/locker/locker/job"
 )
 
@@ -88,14 +90,17 @@ func (j *job) announce(run *jobs.Run) {
 			if !j.spec.Force && !isFuturePeriod(j.spec, periodBefore(j.spec, run.Period)) {
 				report = advise // a schedule may prepare tomorrow, or pass a local date that UTC has not reached
 			}
-			report("running the period %s, which has not begun; the schedule is blocked until then, unless you --force the current period", run.Period)
+			current, _ := j.spec.PeriodAt(time.Now()) // parsePeriods has validated the job
+			report("running the period %s, which has not begun; the schedule is blocked until then, "+
+				"unless you repeat the command with --period %s --force", run.Period, current)
 		}
 		if spansPeriods(j.spec, j.periodTime) {
 			warn("--period %s covers several periods; running only %s", j.periodTime, run.Period)
 		}
 	}
 	if j.spec.Force && len(run.Resume) > 0 && !j.spec.KeepCheckpoint {
-		warn(`resuming %s from the checkpoint of an unfinished run; to start over, force it again after this run has succeeded`, run.Period)
+		warn("resuming %s from the checkpoint of an unfinished run; to start over, wait until this run has succeeded, "+
+			"and repeat the command with --period %s --force", run.Period, shellword.Quote(run.Period))
 	}
 }
 
@@ -130,7 +135,7 @@ func describeExited(holder string) string {
 // that restarts a killed job meets such a holder, but so does any start during a minimum hold or
 // between the steps of a pipeline.
 func (j *job) warnIfPeriodAtRisk(ctx context.Context, client *locker.Client, held *locker.HeldError) {
-	const remedy = "use --wait and --done-exit-code 0 instead of --no-wait and -E 0"
+	const remedy = "use --wait 1h --done-exit-code 0 instead of --no-wait and -E 0"
 	cause := describeExited(held.Holder)
 	if cause == "" {
 		if j.noWait {

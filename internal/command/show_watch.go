@@ -41,6 +41,8 @@ func showRenewal(ctx context.Context, l locker.Locker, h holding, limit time.Dur
 func watchRenewal(ctx context.Context, l locker.Locker, first holding, limit time.Duration) (string, error) {
 	began := time.Now()
 	lowest := first.Remaining // it must rise, because an allowance for clock skew keeps it level at first
+	// A short lease that is reported in whole seconds stays level too, but then it outlives its end.
+	mustEndBy := first.Remaining + time.Second + l.Capabilities().Expiry
 	for pace.Sleep(ctx, watchPoll) {
 		elapsed := time.Since(began) // before the request, so that a slow reply does not move the end
 		look, cancel := context.WithTimeout(ctx, serverTimeout)
@@ -55,7 +57,7 @@ func watchRenewal(ctx context.Context, l locker.Locker, first holding, limit tim
 			return "no: the lock expired or was released after " + shortDuration(elapsed), nil
 		case h.parked() != "":
 			return "no: the lock " + h.parked(), nil
-		case h.Remaining > lowest && elapsed+h.Remaining > first.Remaining+expirySlack:
+		case h.Remaining > lowest && elapsed+h.Remaining > first.Remaining+expirySlack, elapsed > mustEndBy:
 			return "yes: the holder's process is alive", nil
 		case elapsed >= limit:
 			return fmt.Sprintf("not seen within %v; the lock expires in %s unless renewed", limit, shortDuration(h.Remaining)), nil

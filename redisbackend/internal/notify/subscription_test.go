@@ -55,12 +55,12 @@ func (refusingSource) Subscribe(context.Context, string) (transport.Subscription
 
 func TestRefusedSubscriptionIsRetriedRarely(t *testing.T) {
 	faketime.Test(t, func(t *testing.T) {
-		ctx, cancel := context.WithTimeout(t.Context(), 10*refusedDelay)
+		ctx, cancel := context.WithTimeout(t.Context(), 50*time.Minute)
 		defer cancel()
 		refusals := 0
 		Subscription{Source: refusingSource{}, OnSubscribe: func(bool) { refusals++ }}.Run(ctx)
 		if refusals < 10 || refusals > 21 {
-			t.Errorf("%d attempts, want one or two in each of ten intervals", refusals)
+			t.Errorf("%d attempts, want one or two in every five minutes", refusals)
 		}
 	})
 }

@@ -1,0 +1,224 @@
+//go:build linux
+
+package command
+
+import (
+	"context"
+	"fmt"
+	"net"
+	"regexp"
+	"strings"
+	"sync"
+	"syscall"
+	"testing"
+	"time"
+
+	"github.com/locker/locker"
+	"github.com/locker/locker/internal/faketime"
+	"github.com/locker/locker/internal/servertest"
+	"github.com/locker/locker/membackend"
+)
+
+// advised returns what a script's message has after the given pattern, up to a comma and a space, a
+// closing parenthesis or the end of the line.
+func (j recorded) advised(script, before string) string {
+	j.Helper()
+	s := j.start(script)
+	s.code()
+	match := regexp.MustCompile(before + `(.*?)(, |\)|\n)`).FindStringSubmatch(s.output())
+	if match == nil {
+		j.Fatalf("%s: got %q, want advice after %q", script, s.output(), before)
+	}
+	return match[1]
+}
+
+const printPeriod = " -- printenv LOCKER_PERIOD 2>&1"
+
+func TestAdviceAfterASkipAtMidnight(t *testing.T) {
+	t.Parallel()
+	const line = "locker run --key k --once-per day --time-zone UTC -E 0 "
+	skip := func() recorded {
+		j := newRecorded(t)
+		j.writeSuccess(time.Date(2020, 1, 2, 0, 0, 0, 0, time.UTC))
+		j.prints(line+"--period 2020-01-02T23:59:59Z false 2>&1", 0, "")
+		return j
+	}
+	const next = line + "--period 2020-01-04 true"
+	offset := skip().advised(next, "schedule=")
+	for _, schedule := range []string{"", offset} {
+		j := skip()
+		j.prints(line+schedule+" "+j.advised(next, "flags=")+printPeriod, 0, "2020-01-03T00:00:00Z\n")
+		if missed := j.status().Missed; len(missed) > 0 {
+			t.Errorf("with %q, %v is still missed", schedule, missed)
+		}
+	}
+	if offset != "--period-offset -1h0m0s" {
+		t.Errorf("got the advice %q for the schedule", offset)
+	}
+}
+
+func TestAdviceAfterALostLocalDay(t *testing.T) {
+	t.Parallel()
+	j := newRecorded(t)
+	j.writeSuccess(time.Date(2020, 1, 2, 0, 0, 0, 0, time.UTC)) // on 1 January in the host's zone
+	const line = "locker run --key k --once-per day -E 0 "
+	const onHost = "TZ=America/New_York " + line
+	j.prints(onHost+"--period 2020-01-02T23:30:00Z false 2>&1", 0, "")
+	flags := j.advised(onHost+"--period 2020-01-03T23:30:00Z true", "flags=")
+	j.prints("TZ=Asia/Tokyo "+line+flags+printPeriod, 0, "2020-01-02T00:00:00-05:00\n")
+}
+
+func TestAdviceAfterASupersededPeriod(t *testing.T) {
+	t.Parallel()
+	j := newRecorded(t)
+	j.prints("locker run --key k --period z true", 0, "")
+	flags := j.advised(`locker run --key k --period 'it'\''s $HOME' true`, "flags=")
+	j.prints("locker run --key k "+flags+printPeriod, 0, "it's $HOME\n")
+}
+
+func TestAdviceAfterAForcedResume(t *testing.T) {
+	t.Parallel()
+	j := newRecorded(t)
+	j.prints("locker run --key k --period 1 -c 'locker checkpoint 3; false'", 1, "")
+	flags := j.advised("locker run --key k --period 1 --force true", "repeat the command with ")
+	j.prints("locker run --key k "+flags+" printenv LOCKER_RESUME 2>&1", 0, "\n")
+}
+
+func TestAdviceAfterAMistypedYear(t *testing.T) {
+	t.Parallel()
+	awayFromBoundary()
+	j := newRecorded(t)
+	const line = "locker run --key k --once-per day --time-zone UTC "
+	on := func(days int) string { return "--period " + time.Now().UTC().AddDate(0, 0, days).Format(time.DateOnly) }
+	j.prints(line+on(-4)+" true && "+line+"true", 0, "")
+	before := j.status().Missed
+
+	flags := j.advised(line+on(363)+" --force true", "repeat the command with ")
+	j.start("locker status k --max-age 26h").ends(exitNo, "--force")
+	j.prints(line+flags+" true 2>&1 && locker status k --max-age 26h >/dev/null", 0, "")
+	if after := j.status().Missed; len(before) != 3 || fmt.Sprint(after) != fmt.Sprint(before) {
+		t.Errorf("the missed periods were %v, and are now %v", before, after)
+	}
+}
+
+func TestScheduleThatRunsAheadIsHealthy(t *testing.T) {
+	t.Parallel()
+	awayFromBoundary()
+	for _, days := range [][]int{{1}, {6, 7}} {
+		j := newRecorded(t)
+		for _, ahead := range days {
+			date := time.Now().UTC().AddDate(0, 0, ahead).Format(time.DateOnly)
+			j.start("locker run --key k --once-per day --period "+date+" true").ends(0, "")
+		}
+		j.prints("locker status k --max-age 26h 2>&1 >/dev/null", 0, "")
+	}
+}
+
+func TestAdviceAfterASafeBreakOfAMinimumHold(t *testing.T) {
+	t.Parallel()
+	j := newRecorded(t)
+	j.prints("locker run --key '-a b' --min-hold 179m30s true", 0, "")
+	l, err := locker.OpenLocker(t.Context(), "file://"+j.locks, locker.Config{})
+	servertest.Must(t, err)
+	defer l.Close()
+	r := revocation{locker: l, find: func(ctx context.Context) (locker.Holding, error) {
+		h, err := inspect(ctx, l, "-a b")
+		return h.Holding, err
+	}}
+	_, err = r.advance(t.Context())
+	servertest.Must(t, err)
+
+	state, command, _ := strings.Cut(r.stillLocked(), "on the same URL: ")
+	if !strings.HasPrefix(state, "-a b is still locked") || !strings.Contains(state, "within 3h0m") {
+		t.Errorf("got %q", state)
+	}
+	j.start(command+" && locker show -- '-a b'").ends(exitNo, "is free")
+}
+
+func TestBoundIsRoundedUp(t *testing.T) {
+	for d, want := range map[time.Duration]string{
+		-time.Second: "1s", 9950 * time.Millisecond: "10s", 61*time.Second + 1: "1m2s", 10 * time.Minute: "10m",
+		179*time.Minute - time.Second: "2h59m",
+	} {
+		if got := shortBound(d); got != want {
+			t.Errorf("shortBound(%v) = %s, want %s", d, got, want)
+		}
+	}
+}
+
+// One lease ends before the revocation stops waiting for late keepalives, and the other after that.
+func TestSafeBreakOfADeadHolderEndsWithItsLease(t *testing.T) {
+	servertest.Long(t)
+	t.Parallel()
+	const age = 6 * time.Second
+	url := backends["etcd"](t)
+	var all sync.WaitGroup
+	for _, ttl := range []time.Duration{10 * time.Second, 22 * time.Second} {
+		all.Go(func() {
+			b := backend{t, "etcd", url, "dead-" + ttl.String()}
+			began := time.Now()
+			signalTo(t, b.hold("--ttl", ttl.String()).Process.Pid, syscall.SIGKILL)
+			killed := time.Now()
+			time.Sleep(age)
+			b.start("break", "--yes", "--safe", b.key).ends(0, "revoked: ")
+			if time.Since(began) < ttl || time.Since(killed) > ttl+age-time.Second {
+				t.Errorf("with a TTL of %v, the key was free after %v", ttl, time.Since(killed))
+			}
+		})
+	}
+	all.Wait()
+}
+
+func TestWatchSeesRenewalsInWholeSeconds(t *testing.T) {
+	for want, options := range map[string][]locker.Option{"yes": nil, "no: the lock expired": {locker.WithoutHeartbeat()}} {
+		faketime.Test(t, func(t *testing.T) {
+			b := coarseBackend{membackend.New()}
+			client, err := locker.New(b, locker.WithTTL(3*time.Second))
+			servertest.Must(t, err)
+			defer client.Close()
+			_, err = client.Acquire(t.Context(), "k", options...)
+			servertest.Must(t, err)
+			time.Sleep(time.Millisecond)
+			h, err := inspect(t.Context(), b, "k")
+			servertest.Must(t, err)
+			if got, err := watchRenewal(t.Context(), b, h, 5*time.Second); !strings.HasPrefix(got, want) {
+				t.Errorf("got %q, %v; want %q", got, err, want)
+			}
+		})
+	}
+}
+
+// coarseBackend rounds the time that remains down to whole seconds, as etcd does.
+type coarseBackend struct{ *membackend.Backend }
+
+func (b coarseBackend) Inspect(ctx context.Context, key string) (locker.Holding, error) {
+	h, err := b.Backend.Inspect(ctx, key)
+	h.Remaining = h.Remaining.Truncate(time.Second)
+	return h, err
+}
+
+func TestConnectionErrorIsOneSentence(t *testing.T) {
+	t.Parallel()
+	listener, err := new(net.ListenConfig).Listen(t.Context(), "tcp", "127.0.0.1:0")
+	servertest.Must(t, err)
+	servertest.Must(t, listener.Close())
+	s := run(t, "/unused", "run", "--url", "postgres+table://app@"+listener.Addr().String()+"/app", "--key", "k", "true")
+	s.ends(exitUnavailable, "connection refused")
+	if said := s.output(); strings.ContainsAny(said, ";?") || strings.Count(said, "refused") != 1 {
+		t.Errorf("got %q", said)
+	}
+}
+
+func TestWeekdayRecipe(t *testing.T) {
+	t.Parallel()
+	j := newRecorded(t)
+	j.write("weekdays.sh", recipe(t, "jobs.md", "Jobs for weekdays"))
+	j.write("report", "#!/bin/sh\necho $LOCKER_PERIOD")
+	j.prints(`PATH=$PWD:$PATH; for day in 03 04 05 06; do
+		locker run --key k --once-per day --time-zone Asia/Tokyo --period 2020-01-$day -- ./weekdays.sh &&
+		locker status k --max-age 26h >/dev/null || exit
+	done`, 0, "2020-01-03T00:00:00+09:00\n2020-01-06T00:00:00+09:00\n")
+	if missed := j.status().Missed; len(missed) > 0 {
+		t.Errorf("got the missed periods %v", missed)
+	}
+}

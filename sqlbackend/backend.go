@@ -56,6 +56,8 @@ func New(ctx context.Context, db *sql.DB, dialect Dialect, opts Options) (*Backe
 	s := &store{pool: newPool(db, opts.OwnsDB, statements.activity), sql: statements, mayCreate: !opts.WithoutDDL}
 	s.logger = cmp.Or(opts.Logger, slog.New(slog.DiscardHandler))
 	s.durability.logger = s.logger
+	s.grantGroups = newGrouper(s.pool, reading, s.sendGrantGroup)
+	s.releaseGroups = newGrouper(s.pool, writing, s.sendReleaseGroup)
 	var b *Backend
 	if err != nil {
 		err = backend.Wrap(string(dialect), "open", "", err)

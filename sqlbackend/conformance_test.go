@@ -97,3 +97,33 @@ func TestConformanceBehindBusyTransactionPooler(t *testing.T) {
 	h.Server = conformance.Server{Pause: d.server.Pause, Resume: d.server.Resume} // the pooler delays reconnects
 	conformance.Run(servertest.Variant(t, servertest.Essentials), h)
 }
+
+// groupChecks are the checks that race grants and releases, or give them faults.
+const groupChecks = `^(exclusive|token|(disturbed|interleaved)-(acquire|release|cleanup|takeover)|(ambiguous|late|abandoned)-(acquire|release)|` +
+	`(acquire|release)-is-idempotent|cancel|withdrawn|linearizable|belief-windows-under-faults|neighbours|keys-are-independent|routine|load)`
+
+// Every grant and release takes the path of a group, and those that overlap share the only place.
+func TestConformanceInGroups(t *testing.T) {
+	servertest.Long(t)
+	d := startPostgres(t)
+	var counts sqlbackend.GroupCounts
+	h := d.harness(t, d.url)
+	openSmall := h.Small
+	h.Open = func(ctx context.Context, network *conformance.Network) (locker.Locker, error) {
+		l, err := openSmall(ctx, network)
+		if err == nil {
+			l.(*sqlbackend.Backend).ActBusy()
+			l.(*sqlbackend.Backend).CountGroups(&counts)
+		}
+		return l, err
+	}
+	h.Small = h.Open
+	t.Cleanup(func() {
+		grants, releases := counts.Grants.Load(), counts.Releases.Load()
+		t.Logf("%d grants and %d releases have shared a statement", grants, releases)
+		if grants == 0 || releases == 0 {
+			t.Error("the suite has not tested groups")
+		}
+	})
+	conformance.Run(servertest.Variant(t, groupChecks), h)
+}

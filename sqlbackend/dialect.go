@@ -113,7 +113,9 @@ type statements struct {
 	table        string // both, quoted
 
 	get, update, list, expired string
-	grant                      string // empty if the server has none
+
+	// These are empty if the server has no such statement.
+	grant, grantGroup, releaseGroup string
 }
 
 var (
@@ -172,7 +174,9 @@ func (s statements) expanded() statements {
 	s.expired = s.expand(`SELECT {entry} FROM {table}
 		WHERE lock_key <> {empty} AND written_us + ttl_ns / 1000 < (SELECT {now} - ?) LIMIT ?`)
 	if s.access == skipPostgres {
-		s.grant = backend.WorthPreparing + s.expand(postgresGrant)
+		s.grant = backend.WorthPreparing + s.expand(postgresGrant(oneRequest))
+		s.grantGroup = backend.WorthPreparing + s.expand(postgresGrant(groupOfRequests))
+		s.releaseGroup = backend.WorthPreparing + s.expand(postgresReleaseGroup)
 		s.update = backend.WorthPreparing + s.update
 	}
 	return s

@@ -58,6 +58,13 @@ func (s *places) take(ctx context.Context, p priority) (int, error) {
 	return 0, ctx.Err()
 }
 
+// allTaken reports whether take would have to wait.
+func (s *places) allTaken() bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return len(s.free) == 0
+}
+
 func (s *places) put(place int) {
 	s.mu.Lock()
 	defer s.mu.Unlock()

@@ -1,13 +1,10 @@
 package sqlbackend
 
 import (
-	"bytes"
 	"context"
 	"crypto/rand"
 	"database/sql"
-	"encoding/hex"
 	"slices"
-	"strconv"
 	"strings"
 
 	"github.com/locker/locker/casbackend"
@@ -74,10 +71,10 @@ func (s *statements) renew(version casbackend.Version, entries []casbackend.Entr
 func (s *statements) rowsOf(entries []casbackend.Entry) (string, []any) {
 	if s.numbered {
 		return inArrays, []any{
-			array(entries, appendKey),
-			array(entries, func(b []byte, e casbackend.Entry) []byte { return strconv.AppendQuote(b, e.ID) }), // printable ASCII
-			array(entries, func(b []byte, e casbackend.Entry) []byte { return strconv.AppendUint(b, e.Token, 10) }),
-			array(entries, func(b []byte, e casbackend.Entry) []byte { return strconv.AppendInt(b, int64(e.TTL), 10) }),
+			byteaArray(entries, func(e casbackend.Entry) string { return e.Key }),
+			textArray(entries, func(e casbackend.Entry) string { return e.ID }),
+			bigintArray(entries, func(e casbackend.Entry) int64 { return int64(e.Token) }),
+			bigintArray(entries, func(e casbackend.Entry) int64 { return int64(e.TTL) }),
 		}
 	}
 	keys := paddedKeys(entries)
@@ -94,24 +91,6 @@ func (s *statements) rowsOf(entries []casbackend.Entry) (string, []any) {
 // IS TRUE keeps the subquery from becoming a join, which could lock rows in the order of the batch.
 const inArrays = `lock_key = ANY($2::bytea[]) AND ((lock_key, request_id, token, ttl_ns) IN
 	(SELECT * FROM unnest($2::bytea[], $3::text[], $4::bigint[], $5::bigint[]))) IS TRUE`
-
-// array returns a PostgreSQL array as text, which every driver can send.
-func array(entries []casbackend.Entry, appendElement func([]byte, casbackend.Entry) []byte) string {
-	text := []byte{'{'}
-	for i, e := range entries {
-		text = append(appendElement(text, e), ',')
-		if i == 0 {
-			text = slices.Grow(text, len(text)*len(entries))
-		}
-	}
-	return string(bytes.TrimSuffix(text, []byte{','})) + "}"
-}
-
-func appendKey(b []byte, e casbackend.Entry) []byte {
-	b = append(b, `"\\x`...)
-	b = hex.AppendEncode(b, []byte(e.Key))
-	return append(b, '"')
-}
 
 func paddedKeys(entries []casbackend.Entry) []any {
 	keys := make([]any, padded(len(entries)))

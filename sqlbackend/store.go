@@ -32,6 +32,9 @@ type store struct {
 
 	grants     grants
 	durability durability
+
+	grantGroups   *grouper[backend.Grant, grantReply]
+	releaseGroups *grouper[write, struct{}]
 }
 
 var (
@@ -56,11 +59,26 @@ func (s *store) Get(ctx context.Context, key string) (casbackend.Entry, error) {
 	return missing, err
 }
 
+// write is a Put, with the version that it gives the row.
+type write struct {
+	casbackend.Record
+	key          string
+	old, version casbackend.Version
+}
+
 // Put reports a conflict if the statement may not write, or the row is locked. The Get that follows
 // finds the first, and casbackend outlasts the second.
 func (s *store) Put(ctx context.Context, key string, old casbackend.Version, rec casbackend.Record) (casbackend.Version, error) {
-	version := rand.Text()
-	statement, args := s.sql.put(key, old, version, rec)
+	w := write{Record: rec, key: key, old: old, version: casbackend.Version(rand.Text())}
+	if w.isRelease() && s.sql.releaseGroup != "" {
+		return w.version, s.release(ctx, w)
+	}
+	return w.version, s.putAlone(ctx, w)
+}
+
+// putAlone sends a write in a statement of its own.
+func (s *store) putAlone(ctx context.Context, w write) error {
+	statement, args := s.sql.put(w)
 	var unknown bool // an earlier try may have changed the row
 	_, err := trusted(ctx, s, writing, func(c session) (int64, error) {
 		rows, err := c.exec(statement, args...)
@@ -74,19 +92,21 @@ func (s *store) Put(ctx context.Context, key string, old casbackend.Version, rec
 		}
 		return rows, err
 	})
-	return casbackend.Version(version), s.explain(err)
+	return s.explain(err)
 }
 
-// put returns the statement that writes rec over version old, and its arguments.
-func (s *statements) put(key string, old casbackend.Version, version string, rec casbackend.Record) (string, []any) {
-	holder := []byte(rec.Holder)
-	token := int64(rec.Token)
-	ttl := int64(rec.TTL)
-	if old == "" {
-		return s.insert, []any{[]byte(key), version, rec.ID, holder, token, ttl, token}
+// put returns the statement for a write, and its arguments.
+func (s *statements) put(w write) (string, []any) {
+	key := []byte(w.key)
+	version := string(w.version)
+	holder := []byte(w.Holder)
+	token := int64(w.Token)
+	ttl := int64(w.TTL)
+	if w.old == "" {
+		return s.insert, []any{key, version, w.ID, holder, token, ttl, token}
 	}
-	set := []any{version, rec.ID, holder, token, ttl}
-	row := []any{[]byte(key), string(old)}
+	set := []any{version, w.ID, holder, token, ttl}
+	row := []any{key, string(w.old)}
 	return s.update, s.access.updateArgs(set, row)
 }
 

@@ -1,0 +1,172 @@
+package sqlbackend
+
+import (
+	"context"
+	"errors"
+	"maps"
+	"slices"
+	"sync"
+
+	"github.com/locker/locker/internal/backend"
+)
+
+// maxGroup is the most keys in one statement. It bounds the calls that one failure affects.
+const maxGroup = 64
+
+// A group never fails a call, because one key may be at fault for all. It returns one of these errors
+// instead, and the call goes on by itself.
+var (
+	errAlone   = errors.New("no group has written the key")
+	errInDoubt = errors.New("a group's statement has failed, but may have written the key, or still may")
+)
+
+// grouper lets requests for different keys share a statement and its commit.
+//
+//	gathering ──connection──► sealed and sent ──reply or error──► done
+//
+// A group gathers members only while it waits for a connection, as each of them would have had to. It
+// is sent once, and takes one place in the pool.
+type grouper[Request, Reply any] struct {
+	pool     *pool
+	priority priority
+	// mustWait reports whether a statement would have to wait for a place.
+	mustWait func() bool
+	// send executes one statement for requests in key order. It returns the replies by key, and may
+	// leave out a key that it has not written.
+	send func(session, []Request) (map[string]Reply, error)
+
+	mu        sync.Mutex
+	gathering *group[Request, Reply] // the group that new requests join, or nil
+}
+
+// group is the requests of one statement.
+type group[Request, Reply any] struct {
+	// These are guarded by grouper.mu.
+	members map[string]Request // by key
+	sealed  bool               // members can no longer join or leave
+
+	cancel context.CancelFunc // ends the wait for a connection
+
+	done    chan struct{} // closed when replies and inDoubt are set
+	replies map[string]Reply
+	inDoubt bool // the statement's outcome is unknown
+}
+
+// newGrouper returns a grouper that is in use while all of the pool's places are taken.
+func newGrouper[Request, Reply any](p *pool, priority priority, send func(session, []Request) (map[string]Reply, error)) *grouper[Request, Reply] {
+	return &grouper[Request, Reply]{pool: p, priority: priority, mustWait: p.places.allTaken, send: send}
+}
+
+// do sends a request as part of a group, and returns its reply. The error is errAlone, errInDoubt or
+// that of ctx. As in run, the last matches locker.ErrRefused if the request will never be sent.
+func (g *grouper[Request, Reply]) do(ctx context.Context, key string, request Request) (none Reply, _ error) {
+	if !g.mustWait() || ctx.Err() != nil {
+		return none, errAlone
+	}
+	joined := g.join(key, request)
+	if joined == nil {
+		return none, errAlone
+	}
+	select {
+	case <-joined.done:
+	case <-ctx.Done():
+		if g.leave(joined, key) {
+			return none, backend.Refused(ctx.Err())
+		}
+		return none, ctx.Err()
+	}
+	reply, replied := joined.replies[key]
+	switch {
+	case joined.inDoubt:
+		return none, errInDoubt
+	case !replied:
+		return none, errAlone
+	}
+	return reply, nil
+}
+
+// join adds a request to the gathering group, or to a new one. It returns nil if that group already
+// has the key, which one statement cannot write twice, or if the pool is closed.
+func (g *grouper[Request, Reply]) join(key string, request Request) *group[Request, Reply] {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	if g.gathering == nil || len(g.gathering.members) == maxGroup {
+		g.gathering = g.start()
+	}
+	if g.gathering == nil {
+		return nil
+	}
+	if _, taken := g.gathering.members[key]; taken {
+		return nil
+	}
+	g.gathering.members[key] = request
+	return g.gathering
+}
+
+// start returns an empty group that waits for a connection, or nil if the pool is closed.
+func (g *grouper[Request, Reply]) start() *group[Request, Reply] {
+	ctx, cancel := context.WithCancel(g.pool.gate.Context()) // it belongs to none of the members
+	next := &group[Request, Reply]{members: map[string]Request{}, cancel: cancel, done: make(chan struct{})}
+	if started := g.pool.gate.Go(func(context.Context) { g.run(ctx, next) }); !started {
+		cancel()
+		return nil
+	}
+	return next
+}
+
+// leave takes a request out of its group. It returns false if it is too late for that.
+func (g *grouper[Request, Reply]) leave(from *group[Request, Reply], key string) bool {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	if from.sealed {
+		return false
+	}
+	delete(from.members, key)
+	if len(from.members) == 0 {
+		g.sealLocked(from)
+		from.cancel()
+	}
+	return true
+}
+
+// seal ends a group's gathering. Its members can then be read without g.mu.
+func (g *grouper[Request, Reply]) seal(target *group[Request, Reply]) {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	g.sealLocked(target)
+}
+
+func (g *grouper[Request, Reply]) sealLocked(target *group[Request, Reply]) {
+	target.sealed = true
+	if g.gathering == target {
+		g.gathering = nil
+	}
+}
+
+// run sends a group once it has a connection, and publishes the result.
+func (g *grouper[Request, Reply]) run(ctx context.Context, next *group[Request, Reply]) {
+	defer next.cancel()
+	replies, sent, err := try(ctx, g.pool, g.priority, func(c session) (map[string]Reply, error) {
+		g.seal(next)
+		if len(next.members) == 0 {
+			return nil, nil
+		}
+		return g.send(c, inKeyOrder(next.members))
+	})
+	g.seal(next)    // in case there was no connection
+	if err == nil { // rows can precede an error, which undoes their writes
+		next.replies = replies
+	}
+	next.inDoubt = sent && mayHaveWritten(err)
+	close(next.done)
+}
+
+// inKeyOrder returns the requests in the order in which every process locks rows, so that no two
+// statements can wait for each other.
+func inKeyOrder[Request any](members map[string]Request) []Request {
+	requests := make([]Request, 0, len(members))
+	for _, key := range slices.Sorted(maps.Keys(members)) {
+		requests = append(requests, members[key])
+	}
+	return requests
+}

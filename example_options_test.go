@@ -142,17 +142,17 @@ func ExampleWithCompensation() {
 	store, client := newExampleClient()
 	defer client.Close()
 	importRows := func(_ context.Context, lock *locker.Lock) error {
-		fmt.Println("wrote rows with token", lock.Token())
+		fmt.Println("wrote rows with key", lock.Key(), "and token", lock.Token())
 		store.Lose("import", locker.ReasonExpired)
 		return nil
 	}
-	deleteRows := func(_ context.Context, token uint64) error {
-		fmt.Println("deleted rows with token", token)
+	deleteRows := func(_ context.Context, key string, token uint64) error {
+		fmt.Println("deleted rows with key", key, "and token", token)
 		return nil
 	}
 
 	undo := func(ctx context.Context, lost *locker.LostError) error {
-		return deleteRows(ctx, lost.Token) // only the rows that this holder wrote
+		return deleteRows(ctx, lost.Key, lost.Token) // only the rows that this holder wrote
 	}
 	err := client.Do(ctx, "import", importRows, locker.WithCompensation(undo))
 	if failed, ok := errors.AsType[*locker.DoError](err); ok && failed.Compensation != nil {
@@ -160,7 +160,7 @@ func ExampleWithCompensation() {
 	}
 	fmt.Println(err)
 	// Output:
-	// wrote rows with token 1
-	// deleted rows with token 1
+	// wrote rows with key import and token 1
+	// deleted rows with key import and token 1
 	// locker: lock "import" (token 1) lost: expired
 }

@@ -66,12 +66,12 @@ func ExampleStore_Expire() {
 		<-ctx.Done()
 		return nil
 	}, locker.WithCompensation(func(_ context.Context, lost *locker.LostError) error {
-		fmt.Println("refunding the charge made with token", lost.Token)
+		fmt.Println("refunding the charge for", lost.Key, "made with token", lost.Token)
 		return nil
 	}))
 	fmt.Println(err)
 	// Output:
-	// refunding the charge made with token 1
+	// refunding the charge for invoice/42 made with token 1
 	// locker: lock "invoice/42" (token 1) lost: taken
 }
 

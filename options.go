@@ -303,7 +303,8 @@ func WithLogger(l *slog.Logger) Option {
 // once after the work returns, even if the work succeeded.
 //
 // The function runs without the lock, and another holder may already be working. It should undo
-// only what was done under lost.Token or, after [Client.DoAll], under [CompensationTokens].
+// only what was done under lost.Key and lost.Token or, after [Client.DoAll], under
+// [CompensationTokens]. A token alone is not enough, because different keys can have equal tokens.
 // It does not run if the process dies, and a guard may reject its token. Package job covers both
 // cases: it recovers under the next holder's lock.
 //

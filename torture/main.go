@@ -17,8 +17,9 @@
 //
 //	go run ./torture [-url URL | -backend redis,etcd] [-time 20s] [-seed N]
 //
-// By default it starts private servers and tests all backends but kubernetes concurrently. With -url
-// it uses an existing server, and injects faults only into its own workers and their connections.
+// By default it starts private servers and tests the backends concurrently, except for kubernetes and
+// postgres-table-busy. With -url it uses an existing server, and injects faults only into its own
+// workers and their connections.
 //
 // Each run records a history, with one JSON event per line, next to the server logs. After a
 // violation, torture prints the relevant events, the path of an HTML timeline, and a command that
@@ -73,7 +74,7 @@ func command(ctx context.Context, args []string, out, errs io.Writer) int {
 	flags := flag.NewFlagSet("torture", flag.ContinueOnError)
 	flags.SetOutput(errs)
 	url := flags.String("url", "", "test the existing server at this `URL`, without pausing or restarting it")
-	names := flags.String("backend", "", "comma-separated `list` of backends to test on private servers (default "+backendNames(backends)+"; also kubernetes)")
+	names := flags.String("backend", "", "comma-separated `list` of backends to test on private servers (default "+backendNames(backends)+"; also kubernetes,postgres-table-busy)")
 	flags.DurationVar(&s.Time, "time", 20*time.Second, "duration of the run")
 	flags.Uint64Var(&s.Seed, "seed", 0, "random seed for the load and the faults (0 picks one); timing still varies between runs")
 	flags.IntVar(&s.Processes, "processes", 5, "number of worker processes")

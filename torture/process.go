@@ -33,6 +33,7 @@ type process struct {
 func (r *run) start(worker, life int) error {
 	text, err := json.Marshal(job{
 		URL: r.target.url, Worker: worker, Life: life, Processes: r.Processes, Seed: r.Seed, Epoch: r.epoch, Keys: r.keys, TTL: r.TTL, Broken: r.Broken,
+		Bystanders: r.target.bystanders,
 	})
 	if err != nil {
 		return err

@@ -68,7 +68,7 @@ func torture(ctx context.Context, s settings, t *target) (*run, error) {
 	}
 	r := &run{idle: idle, settings: s, target: t, epoch: now(0), faults: make(map[string]int), luck: rand.New(rand.NewPCG(s.Seed, 0)), processes: make([]*process, s.Processes+1)}
 	for i := range s.Keys {
-		r.keys = append(r.keys, fmt.Sprintf("torture/%x/%d", uint64(r.epoch), i+1))
+		r.keys = append(r.keys, fmt.Sprint(r.keyPrefix(), i+1))
 	}
 	caps, err := t.wait(ctx, r.keys[0])
 	if err != nil {
@@ -110,6 +110,9 @@ func torture(ctx context.Context, s settings, t *target) (*run, error) {
 	return r, errors.Join(err, r.history.close())
 }
 
+// keyPrefix starts the keys that the workers compete for.
+func (r *run) keyPrefix() string { return fmt.Sprintf("torture/%x/", uint64(r.epoch)) }
+
 // live starts the workers, alternates between faults and recovery, and then checks for leaks and
 // false refusals.
 func (r *run) live(ctx context.Context) error {
@@ -145,6 +148,11 @@ func (r *run) live(ctx context.Context) error {
 	}
 	if err := r.leftovers(ctx); err != nil {
 		return err
+	}
+	if r.target.covered != nil {
+		if err := r.target.covered(ctx, r.keyPrefix()); err != nil {
+			return err
+		}
 	}
 	return r.refusals(ctx)
 }

@@ -36,6 +36,10 @@ type target struct {
 	warmUp    time.Duration                                       // how long new servers refuse to grant locks
 	immortal  func(context.Context, *servertest.Server) ([]string, error)
 	stop      func() error
+
+	bystanders int // goroutines in each worker that only add load
+	// covered returns an error if the run has not tested what the target is for. It may be nil.
+	covered func(ctx context.Context, keyPrefix string) error
 }
 
 // starter starts the servers of one backend.
@@ -71,13 +75,7 @@ var backends = []starter{
 		}
 		return t, err
 	}},
-	{"postgres-table", func(ctx context.Context, _ time.Duration) (*target, error) {
-		t, err := single(servertest.StartPostgres(ctx, servertest.PostgresOptions{Private: true}))
-		if err == nil {
-			t.url, t.keeps = strings.Replace(t.url, "://", "+table://", 1), true
-		}
-		return t, err
-	}},
+	{"postgres-table", startPostgresTable},
 	{"mariadb", func(ctx context.Context, _ time.Duration) (*target, error) {
 		t, err := single(servertest.StartMariaDB(ctx, servertest.MariaDBOptions{}))
 		if err == nil {
@@ -89,8 +87,8 @@ var backends = []starter{
 }
 
 // allBackends adds the backends that run only if they are named, because their servers are slow to
-// build.
-var allBackends = append(slices.Clip(backends), starter{"kubernetes", startKubernetes})
+// build, or their load would disturb the others.
+var allBackends = append(slices.Clip(backends), starter{"kubernetes", startKubernetes}, starter{"postgres-table-busy", startBusyTable})
 
 func backendNames(list []starter) string {
 	var names []string
@@ -105,6 +103,14 @@ func single(s *servertest.Server, err error) (*target, error) {
 		return nil, err
 	}
 	return &target{url: s.URL, members: []*servertest.Server{s}, stop: s.Stop}, nil
+}
+
+func startPostgresTable(ctx context.Context, _ time.Duration) (*target, error) {
+	t, err := single(servertest.StartPostgres(ctx, servertest.PostgresOptions{Private: true}))
+	if err == nil {
+		t.url, t.keeps = strings.Replace(t.url, "://", "+table://", 1), true
+	}
+	return t, err
 }
 
 func startRedlock(ctx context.Context, ttl time.Duration) (*target, error) {

@@ -85,13 +85,19 @@ func TestBroken(t *testing.T) {
 func TestRedis(t *testing.T) {
 	servertest.Long(t)
 	s := settings{Time: 8 * time.Second, TTL: 500 * time.Millisecond, Seed: 1, Processes: 4, Keys: 2, Out: t.TempDir()}
-	r, err := one(t.Context(), s, backends[0])
+	wantPass(t, s, backends[0], "redis")
+}
+
+// wantPass tortures a backend, or skips the test if its server is missing.
+func wantPass(t *testing.T, s settings, b starter, server string) {
+	t.Helper()
+	r, err := one(t.Context(), s, b)
 	if errors.Is(err, servertest.ErrMissing) {
-		servertest.Skip(t, "redis", err.Error())
+		servertest.Skip(t, server, err.Error())
 	}
 	if err != nil {
 		var out bytes.Buffer
-		report(&out, &out, "redis", s, r, err)
+		report(&out, &out, b.name, s, r, err)
 		t.Fatal(out.String())
 	}
 	if r.judge.locks < 50 || r.heals < 2 || len(r.faults) < 5 {

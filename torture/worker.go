@@ -35,6 +35,7 @@ type job struct {
 	Keys         []string
 	TTL          time.Duration
 	Broken       string // the name of a deliberately broken locker, or ""
+	Bystanders   int    // the number of goroutines that run standBy
 }
 
 // order is a message to a worker: the name of a network fault, a change of phase, or the reply to a
@@ -115,6 +116,9 @@ func work(text string, in io.Reader, out io.Writer) error {
 				w.use(ctx, luck, w.Keys[i%len(w.Keys)])
 			}
 		})
+	}
+	for range w.Bystanders {
+		work.Go(func() { w.standBy(ctx) })
 	}
 	work.Wait()
 	bye := w.takeEach()

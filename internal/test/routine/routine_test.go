@@ -128,10 +128,16 @@ func (d *deployment) openRival(t *testing.T) {
 	t.Cleanup(func() { _ = d.rival.Close() })
 }
 
-// playAll plays the events that concern one client concurrently, and then those that concern all.
+// playAll plays each event with each of the calls.
 func playAll(t *testing.T, d *deployment, events []event) {
 	t.Helper()
 	d.openRival(t)
+	playWith(t, d, events, play)
+}
+
+// playWith plays the events that concern one client concurrently, and then those that concern all.
+func playWith(t *testing.T, d *deployment, events []event, play func(*testing.T, subject, event, action) error) {
+	t.Helper()
 	var concurrent sync.WaitGroup
 	var afterwards []func()
 	for _, e := range events {

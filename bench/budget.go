@@ -21,17 +21,25 @@ type target struct {
 	limit    float64 // an upper bound if less is better, otherwise a lower bound
 }
 
-var budget = []target{
-	{rtt: budgetRTT, scenario: uncontended.name, figure: latency, ratio: true, limit: 1.1},
-	{rtt: countingRTT, scenario: roundTrips.name, figure: lockTrips, limit: 2},
-	{rtt: countingRTT, scenario: roundTrips.name, figure: handoffTrips, limit: 2},
-	{rtt: budgetRTT, scenario: goroutines.name, figure: throughput, ratio: true, limit: 1},
-	{rtt: budgetRTT, scenario: processes.name, figure: throughput, ratio: true, limit: 0.9},
-	{rtt: budgetRTT, scenario: processes.name, figure: starved, limit: 0},
-	{rtt: budgetRTT, scenario: uniqueKeys.name, figure: throughput, ratio: true, limit: 0.8},
-	{scenario: uncontended.name, figure: latency, ratio: true, limit: 2},
-	{scenario: memory.name, figure: heapPerLock, limit: 3000},
-	{scenario: memory.name, figure: goroutinesPerLock, limit: 0},
+// budget returns the targets of a backend whose waiters are queued. Only the ratio on unique keys
+// differs between them.
+func budget(uniqueKeysRatio float64) []target {
+	return append([]target{
+		{rtt: budgetRTT, scenario: uncontended.name, figure: latency, ratio: true, limit: 1.1},
+		{rtt: countingRTT, scenario: roundTrips.name, figure: lockTrips, limit: 2},
+		{rtt: countingRTT, scenario: roundTrips.name, figure: handoffTrips, limit: 2},
+		{rtt: budgetRTT, scenario: goroutines.name, figure: throughput, ratio: true, limit: 1},
+		{rtt: budgetRTT, scenario: processes.name, figure: throughput, ratio: true, limit: 0.9},
+		{rtt: budgetRTT, scenario: processes.name, figure: starved, limit: 0},
+		{rtt: budgetRTT, scenario: uniqueKeys.name, figure: throughput, ratio: true, limit: uniqueKeysRatio},
+		{scenario: uncontended.name, figure: latency, ratio: true, limit: 2},
+		{scenario: memory.name, figure: heapPerLock, limit: 3000},
+		{scenario: memory.name, figure: goroutinesPerLock, limit: 0},
+	}, heldBudget...)
+}
+
+// heldBudget is for a client that holds many locks.
+var heldBudget = []target{
 	{scenario: "stall", figure: locksLost, limit: 0},
 	{scenario: "stall", figure: peakMemory, limit: 4000},
 	{scenario: "stall", figure: rateAfter, limit: 1.2},
@@ -41,21 +49,16 @@ var budget = []target{
 	{scenario: overload.name, figure: capacityUsed, limit: 0.8},
 }
 
-// tableBudget is for table locks, whose waiters poll. It has no targets for a contended key. The one
-// for unique keys allows for the backend's using seven connections, and its peer eight.
+// tableBudget is for table locks on PostgreSQL, whose waiters poll. It has no targets for a contended key.
 var tableBudget = []target{
 	{rtt: budgetRTT, scenario: uncontended.name, figure: latency, ratio: true, limit: 1.15},
 	{rtt: countingRTT, scenario: roundTrips.name, figure: lockTrips, limit: 2},
-	{rtt: budgetRTT, scenario: uniqueKeys.name, figure: throughput, ratio: true, limit: 0.8},
 }
 
-// targets returns the targets of a server. Those for held locks are the same on all.
-func (sys system) targets() []target {
-	if sys.name != tableSystem.name {
-		return budget
-	}
-	held := slices.DeleteFunc(slices.Clone(budget), func(t target) bool { return !isHeld(t.scenario) })
-	return slices.Concat(tableBudget, held)
+// groupBudget is for the same locks when their calls share statements.
+var groupBudget = []target{
+	{rtt: budgetRTT, scenario: uniqueKeys.name, figure: throughput, ratio: true, limit: 3},
+	{scenario: uniqueKeys.name, figure: throughput, ratio: true, limit: 1.5},
 }
 
 // value returns the bounded figure, or NaN if the run failed. It reports whether there was a run.
@@ -68,7 +71,7 @@ func (t target) value(sys system, results []result) (float64, bool) {
 	}
 	we, they := find(ours), find(sys.reference)
 	switch {
-	case sys.reference == "" && !isHeld(t.scenario) || we < 0 || t.ratio && they < 0:
+	case we < 0 || t.ratio && they < 0:
 		return 0, false
 	case results[we].Error != "":
 		return math.NaN(), true
@@ -93,7 +96,7 @@ func printBudget(out io.Writer, results []result) error {
 	w := tabwriter.NewWriter(out, 0, 0, 2, ' ', 0)
 	heading := "\nBudget\n"
 	for _, sys := range systems {
-		for _, t := range sys.targets() {
+		for _, t := range sys.targets {
 			v, ok := t.value(sys, results)
 			if !ok {
 				continue

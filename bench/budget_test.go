@@ -3,6 +3,7 @@ package main
 import (
 	"errors"
 	"io"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -22,7 +23,7 @@ func TestDefaultRunCoversBudget(t *testing.T) {
 		}
 		all = append(all, results...)
 	}
-	for _, target := range budget {
+	for _, target := range redisSystem.targets {
 		if _, ok := target.value(redisSystem, all); !ok {
 			t.Errorf("no result for %+v", target)
 		}
@@ -40,21 +41,33 @@ func TestDefaultRunCoversBudget(t *testing.T) {
 func TestDefaultRunCoversTables(t *testing.T) {
 	var defaults settings
 	var results []result
-	for _, trial := range defaults.trials(tableSystem, budgetRTT) {
-		for _, p := range trial.peers {
-			for _, f := range []figure{latency, throughput} {
-				results = append(results, result{
-					system: tableSystem.name, peer: p.name, RTT: budgetRTT, Scenario: trial.scenario.name, Figure: f.name, Rounds: []value{1},
-				})
+	for _, sys := range []system{tableSystem, durableTableSystem, mariaDBSystem} {
+		for _, rtt := range []time.Duration{budgetRTT, 0} {
+			for _, trial := range defaults.trials(sys, rtt) {
+				for _, p := range trial.peers {
+					results = append(results, result{
+						system: sys.name, peer: p.name, RTT: rtt, Scenario: trial.scenario.name, Figure: trial.scenario.figures[0].name, Rounds: []value{1},
+					})
+				}
 			}
 		}
 	}
 	var out strings.Builder
 	servertest.Must(t, printBudget(&out, results))
-	for _, want := range []string{"at most 1.15", "at least 0.8"} {
-		if !strings.Contains(out.String(), want) {
+	for _, want := range []string{
+		"postgres-table +2ms uncontended median time / upsert 1.00 at most 1.15",
+		"postgres-table +2ms unique-keys throughput / upsert 1.00 at least 3",
+		"postgres-table-fsync +2ms unique-keys throughput / upsert 1.00 at least 3",
+		"postgres-table-fsync loopback unique-keys throughput / upsert 1.00 at least 1.5",
+	} {
+		if !strings.Contains(strings.Join(strings.Fields(out.String()), " "), want) {
 			t.Errorf("no target %q in:%s", want, &out)
 		}
+	}
+	if !slices.ContainsFunc(results, func(r result) bool {
+		return r.system == mariaDBSystem.name && r.peer == mariaDBSystem.reference && r.Scenario == uniqueKeys.name
+	}) {
+		t.Error("MariaDB is not compared with its bare SQL")
 	}
 }
 
@@ -67,9 +80,9 @@ func TestBudgetVerdict(t *testing.T) {
 	}{
 		{uncontended, latency, 4.2, 4, "", "1.05 at most 1.1 met"},
 		{uncontended, latency, 5, 4, "", "1.25 at most 1.1 MISSED"},
-		{uniqueKeys, throughput, 60, 100, "", "0.60 at least 0.8 MISSED"},
-		{uniqueKeys, throughput, 200, 100, "", "2.00 at least 0.8 met"},
-		{uniqueKeys, throughput, 200, 100, "timeout", "NaN at least 0.8 MISSED"},
+		{uniqueKeys, throughput, 60, 100, "", "0.60 at least 0.9 MISSED"},
+		{uniqueKeys, throughput, 200, 100, "", "2.00 at least 0.9 met"},
+		{uniqueKeys, throughput, 200, 100, "timeout", "NaN at least 0.9 MISSED"},
 		{roundTrips, handoffTrips, 2.2, 9, "", "2.20 at most 2 met"},
 		{roundTrips, handoffTrips, 3, 9, "", "3.00 at most 2 MISSED"},
 	} {

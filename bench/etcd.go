@@ -31,6 +31,7 @@ var etcdSystem = system{
 	},
 	watch:     newEtcdMonitor,
 	reference: "concurrency.Mutex",
+	targets:   budget(0.9),
 	held:      1000,
 	peers: []peer{
 		{name: ours, open: openLocker},

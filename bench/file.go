@@ -30,6 +30,7 @@ var fileSystem = system{
 		{name: ours, open: openLocker},
 		{name: "flock(2)", open: openFlock, mute: true},
 	},
+	reports:   []string{uncontended.name, goroutines.name, memory.name, uniqueKeys.name},
 	scenarios: []scenario{uncontended, goroutines, memory, uniqueKeys, command},
 }
 

@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"runtime"
-	"slices"
 	"strings"
 	"sync/atomic"
 	"time"
@@ -26,10 +25,6 @@ var (
 // heldScenarios returns the scenarios for a client that holds n locks, or ten times as many.
 func heldScenarios(n int) []scenario {
 	return []scenario{stall("stall", n), stall("stall-10x", 10*n), overload}
-}
-
-func isHeld(name string) bool {
-	return slices.ContainsFunc(heldScenarios(0), func(sc scenario) bool { return sc.name == name })
 }
 
 func stall(name string, locks int) scenario {

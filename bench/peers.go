@@ -18,8 +18,11 @@ type system struct {
 	// watch looks at a server from outside of what is measured.
 	watch func(ctx context.Context, rawURL string) (monitor, error)
 	peers []peer
-	// reference names the peer that the budget compares with. It is empty if there is no budget.
+	// reference names the peer that ratios refer to. Without one, the system does not run by default.
 	reference string
+	// targets are its budget. By default, their scenarios run, and those that reports names.
+	targets []target
+	reports []string
 	// local is true if there is no network to delay.
 	local bool
 	// scenarios are its own; nil: those of all.
@@ -30,7 +33,7 @@ type system struct {
 	variant string
 }
 
-var systems = []system{redisSystem, redlockSystem, etcdSystem, postgresSystem, tableSystem, fileSystem}
+var systems = []system{redisSystem, redlockSystem, etcdSystem, postgresSystem, tableSystem, durableTableSystem, mariaDBSystem, fileSystem}
 
 func (sys system) runs() []scenario {
 	runs := scenarios

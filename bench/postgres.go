@@ -16,19 +16,11 @@ import (
 )
 
 var postgresSystem = system{
-	name: "postgres",
-	start: func(ctx context.Context) (string, func() error, error) {
-		s, err := servertest.StartPostgres(ctx, servertest.PostgresOptions{Args: []string{
-			"-c", "max_locks_per_transaction=1536", "-c", "cluster_name=" + privateServer,
-			"-c", "shared_preload_libraries=pg_stat_statements", "-c", "pg_stat_statements.max=100000",
-		}})
-		if err != nil {
-			return "", nil, err
-		}
-		return s.URL, s.Stop, nil
-	},
+	name:      "postgres",
+	start:     func(ctx context.Context) (string, func() error, error) { return startPostgres(ctx) },
 	watch:     newPostgresMonitor,
 	reference: "pg_advisory_lock",
+	targets:   budget(0.8),
 	peers: []peer{
 		{name: ours, open: openLocker},
 		{name: "locker-no-sequence", open: func(ctx context.Context, rawURL string, ttl time.Duration) (client, error) {
@@ -44,6 +36,17 @@ var postgresSystem = system{
 		}},
 		{name: "pg_advisory_lock", open: openAdvisory, mute: true},
 	},
+}
+
+func startPostgres(ctx context.Context, args ...string) (string, func() error, error) {
+	s, err := servertest.StartPostgres(ctx, servertest.PostgresOptions{Args: append([]string{
+		"-c", "max_locks_per_transaction=1536", "-c", "cluster_name=" + privateServer,
+		"-c", "shared_preload_libraries=pg_stat_statements", "-c", "pg_stat_statements.max=100000",
+	}, args...)})
+	if err != nil {
+		return "", nil, err
+	}
+	return s.URL, s.Stop, nil
 }
 
 // advisory is what programs write by hand: a connection of a pool takes a lock and keeps it. There is neither a TTL nor a token.

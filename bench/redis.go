@@ -37,6 +37,7 @@ var redisSystem = system{
 	},
 	watch:     newRedisMonitor,
 	reference: "rueidislock",
+	targets:   budget(0.9),
 	held:      10_000,
 	peers: []peer{
 		{name: ours, open: openLocker},

@@ -34,6 +34,7 @@ var redlockSystem = system{
 		return newRedisMonitor(ctx, "redis://"+redlockHosts(rawURL)[0])
 	},
 	reference: "redsync",
+	targets:   budget(0.8),
 	peers: []peer{
 		{name: ours, open: openLocker},
 		{name: "redsync", module: "github.com/go-redsync/redsync/v4", open: openRedsyncOnAll(false), mute: true},

@@ -64,8 +64,9 @@ func (s *settings) trials(sys system, rtt time.Duration) []trial {
 	}
 	var trials []trial
 	for _, sc := range sys.runs() {
-		inBudget := slices.ContainsFunc(sys.targets(), func(t target) bool { return t.scenario == sc.name })
-		if !s.scenarios.selects(sc.name, s.all || inBudget) || rtt > 0 && !sc.delayed {
+		inBudget := slices.ContainsFunc(sys.targets, func(t target) bool { return t.scenario == sc.name })
+		reported := slices.Contains(sys.reports, sc.name)
+		if !s.scenarios.selects(sc.name, s.all || inBudget || reported) || rtt > 0 && !sc.delayed {
 			continue
 		}
 		peers := slices.DeleteFunc(slices.Clone(sys.peers), func(p peer) bool {

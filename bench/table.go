@@ -5,6 +5,8 @@ import (
 	"crypto/rand"
 	"database/sql"
 	"errors"
+	"os"
+	"slices"
 	"strings"
 	"sync"
 	"time"
@@ -24,21 +26,49 @@ var tableSystem = system{
 	reference: "upsert",
 	held:      1000,
 	variant:   "+table",
-	peers: []peer{
-		{name: ours, open: func(ctx context.Context, rawURL string, ttl time.Duration) (client, error) {
-			return openLocker(ctx, strings.Replace(rawURL, "://", "+table://", 1), ttl)
-		}},
-		{name: "upsert", open: openUpsert, mute: true},
-		{name: "statements", open: openStatements("exec"), mute: true},
-		{name: "statements-prepared", open: openStatements("cache_statement"), mute: true},
-	},
+	targets:   slices.Concat(tableBudget, groupBudget, heldBudget),
+	peers:     tablePeers,
+}
+
+// durableTableSystem waits for the disk at each commit, as users' servers do.
+var durableTableSystem = system{
+	name:      "postgres-table-fsync",
+	start:     startDurablePostgres,
+	watch:     newPostgresMonitor,
+	reference: "upsert",
+	targets:   groupBudget,
+	reports:   []string{uncontended.name},
+	peers:     tablePeers,
+}
+
+var tablePeers = []peer{
+	{name: ours, open: func(ctx context.Context, rawURL string, ttl time.Duration) (client, error) {
+		return openLocker(ctx, strings.Replace(rawURL, "://", "+table://", 1), ttl)
+	}},
+	{name: "upsert", open: openUpsert, mute: true},
+	{name: "statements", open: openStatements("exec"), mute: true},
+	{name: "statements-prepared", open: openStatements("cache_statement"), mute: true},
+}
+
+// startDurablePostgres starts a server in TMPDIR, or else in /var/tmp. Without TMPDIR, servertest would
+// choose a directory in memory, where fsync costs nothing.
+func startDurablePostgres(ctx context.Context) (string, func() error, error) {
+	if _, chosen := os.LookupEnv("TMPDIR"); !chosen {
+		if err := os.Setenv("TMPDIR", "/var/tmp"); err != nil {
+			return "", nil, err
+		}
+		defer os.Unsetenv("TMPDIR")
+	}
+	return startPostgres(ctx, "-c", "fsync=on")
 }
 
 // upsert is the cheapest table lock: one statement takes a row and another deletes it. It has no
 // renewal and no token.
 type upsert struct {
-	db  *sql.DB
-	ttl time.Duration
+	db   *sql.DB
+	ttl  time.Duration
+	take string // its arguments are a key, an owner and a TTL in seconds
+	free string // its arguments are a key and an owner
 }
 
 func openUpsert(ctx context.Context, rawURL string, ttl time.Duration) (client, error) {
@@ -46,23 +76,31 @@ func openUpsert(ctx context.Context, rawURL string, ttl time.Duration) (client, 
 	if err != nil {
 		return nil, err
 	}
-	db.SetMaxOpenConns(8) // sqlbackend's default
-	db.SetMaxIdleConns(8)
-	_, err = db.ExecContext(ctx, `SELECT pg_advisory_xact_lock(0);
+	return upsert{
+		db: db, ttl: ttl,
+		take: `INSERT INTO bench_locks VALUES ($1, $2, now() + make_interval(secs => $3))
+			ON CONFLICT (name) DO UPDATE SET owner = $2, expires = excluded.expires WHERE bench_locks.expires < now()`,
+		free: `DELETE FROM bench_locks WHERE name = $1 AND owner = $2`,
+	}.setUp(ctx, `SELECT pg_advisory_xact_lock(0);
 		CREATE TABLE IF NOT EXISTS bench_locks (name text PRIMARY KEY, owner text, expires timestamptz)`)
-	return upsert{db, ttl}, err
+}
+
+// setUp sizes the pool and creates the table.
+func (c upsert) setUp(ctx context.Context, create string) (client, error) {
+	c.db.SetMaxOpenConns(8) // sqlbackend's default
+	c.db.SetMaxIdleConns(8)
+	_, err := c.db.ExecContext(ctx, create)
+	return c, err
 }
 
 func (c upsert) lock(ctx context.Context, key string) (held, error) {
-	const take = `INSERT INTO bench_locks VALUES ($1, $2, now() + make_interval(secs => $3))
-		ON CONFLICT (name) DO UPDATE SET owner = $2, expires = excluded.expires WHERE bench_locks.expires < now()`
 	owner := rand.Text()
 	unlock := func() error {
-		_, err := c.db.ExecContext(context.WithoutCancel(ctx), `DELETE FROM bench_locks WHERE name = $1 AND owner = $2`, key, owner)
+		_, err := c.db.ExecContext(context.WithoutCancel(ctx), c.free, key, owner)
 		return err
 	}
 	for {
-		result, err := c.db.ExecContext(ctx, take, key, owner, c.ttl.Seconds())
+		result, err := c.db.ExecContext(ctx, c.take, key, owner, c.ttl.Seconds())
 		if err != nil {
 			return held{}, err
 		}
@@ -145,8 +183,8 @@ func (c statements) lock(ctx context.Context, key string) (held, error) {
 		now := time.Now().UnixMicro()
 		var granted sql.NullString
 		var skip any
-		err := c.db.QueryRowContext(ctx, c.grant, []byte(key), version, id, none, int64(c.ttl), now).
-			Scan(&skip, &skip, &skip, &skip, &skip, &skip, &skip, &skip, &granted)
+		err := c.db.QueryRowContext(ctx, c.grant, []byte(key), id, none, int64(c.ttl), version, now).
+			Scan(&skip, &skip, &skip, &skip, &skip, &skip, &skip, &skip, &skip, &granted)
 		if err != nil {
 			return held{}, err
 		}

@@ -36,10 +36,13 @@
 // rival's row cannot come and go during an attempt that succeeds. Tokens are ordered only within a key.
 //
 // On PostgreSQL, grants or releases of different keys share a statement if they would otherwise wait
-// for a connection. A single grant and a group have the same SQL but for the list of requests, and
-// every condition applies to each row. If a group's outcome is unknown, so is that of each member,
-// which is then read, repeated or withdrawn like a single call. A group locks rows in key order, and
-// skips those that are locked, so groups cannot deadlock.
+// for a connection. A single grant and a group have the same SQL but for the list of requests. Grouped
+// releases have a statement of their own, with the same conditions. Every condition applies to each row.
+// If a group's outcome is unknown, so is that of each member, which is then read, repeated or withdrawn
+// like a single call.
+//
+// Groups cannot deadlock. A group of releases waits for no row. A group of grants waits only for rows
+// that were missing when it read, in key order, and for at most 100 ms each.
 //
 // A server can be demoted, and an application can change its own pool's sessions, at any time. So
 // every read of a lock checks that the server is the writable primary, and every write has a condition.

@@ -15,6 +15,8 @@ import (
 // postgresGrant returns the template of a statement that does the work of Get and Put for each of the
 // requests, in their order. It reads the rows and the floor in one snapshot, and writes a row only over
 // the version that it has read. $5 is the new version, and $6 is the stamp: see stamp.go.
+// Each OFFSET 0 keeps the planner from merging a subquery, so that the floor and the time are read once,
+// and each row is found by its key.
 //
 // MySQL has no such statement. Its upsert cannot return the token or the holder, and locks the holder's
 // row even if it changes nothing.
@@ -48,6 +50,7 @@ const (
 
 	// The subqueries hide the arrays' length, so that the server keeps one plan. Another transaction's
 	// uncommitted insert cannot be skipped, so a group waits for it only briefly. Its members then go alone.
+	// The WHERE clause is there only to set that timeout.
 	groupOfRequests = `SELECT * FROM
 		unnest((SELECT $1::bytea[]), (SELECT $2::text[]), (SELECT $3::bytea[]), (SELECT $4::bigint[])) WITH ORDINALITY
 		WHERE (SELECT set_config('lock_timeout', '100ms', true)) IS NOT NULL`

@@ -5,13 +5,20 @@ import (
 	"errors"
 	"maps"
 	"slices"
+	"strings"
 	"sync"
+	"time"
 
 	"github.com/locker/locker/internal/backend"
+	"github.com/locker/locker/internal/backend/pgerr"
 )
 
 // maxGroup is the most keys in one statement. It bounds the calls that one failure affects.
 const maxGroup = 64
+
+// slowConnect is how long a group that has a place waits for its connection. Its members then go alone,
+// because the other connections may be working.
+const slowConnect = 250 * time.Millisecond
 
 // A group never fails a call, because one key may be at fault for all. It returns one of these errors
 // instead, and the call goes on by itself.
@@ -145,20 +152,34 @@ func (g *grouper[Request, Reply]) sealLocked(target *group[Request, Reply]) {
 
 // run sends a group once it has a connection, and publishes the result.
 func (g *grouper[Request, Reply]) run(ctx context.Context, next *group[Request, Reply]) {
+	defer close(next.done)
+	defer g.seal(next) // in case there was no connection
 	defer next.cancel()
-	replies, sent, err := try(ctx, g.pool, g.priority, func(c session) (map[string]Reply, error) {
+	place, free, err := g.pool.take(ctx, g.priority)
+	if err != nil {
+		return
+	}
+	giveUp := time.AfterFunc(slowConnect, next.cancel)
+	defer giveUp.Stop()
+	replies, sent, err := tryInPlace(ctx, g.pool, place, free, func(c session) (map[string]Reply, error) {
+		giveUp.Stop()
 		g.seal(next)
 		if len(next.members) == 0 {
 			return nil, nil
 		}
 		return g.send(c, inKeyOrder(next.members))
 	})
-	g.seal(next)    // in case there was no connection
 	if err == nil { // rows can precede an error, which undoes their writes
 		next.replies = replies
 	}
-	next.inDoubt = sent && mayHaveWritten(err)
-	close(next.done)
+	next.inDoubt = sent && mayHaveWritten(err) && !refusesRow(err)
+}
+
+// refusesRow reports whether a value, a constraint or a trigger has made the server roll a statement back.
+// That is one member's fault, and must not cast doubt on the results of the others.
+func refusesRow(err error) bool {
+	code := pgerr.Code(err)
+	return slices.ContainsFunc([]string{"22", "23", "P0"}, func(class string) bool { return strings.HasPrefix(code, class) })
 }
 
 // inKeyOrder returns the requests in the order in which every process locks rows, so that no two

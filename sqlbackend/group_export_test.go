@@ -73,3 +73,6 @@ func (g *grouper[Request, Reply]) gathered() int {
 	}
 	return len(g.gathering.members)
 }
+
+// DropIdle makes the next statement open a connection.
+func (b *Backend) DropIdle() { b.store.pool.dropIdle() }

@@ -9,6 +9,7 @@ import (
 	"strings"
 	"sync/atomic"
 	"testing"
+	"time"
 
 	"github.com/locker/locker"
 	"github.com/locker/locker/internal/servertest"
@@ -47,7 +48,6 @@ func (d database) testGroupWithUncommittedInsert(t *testing.T) {
 	}
 }
 
-// A policy's error is a definite refusal, and a constraint's is not.
 func (d database) testGroupWithRefusedRow(t *testing.T) {
 	const allowed = "(lock_key <> 'no grant' AND (lock_key <> 'no release' OR ttl_ns > 0))"
 	d.exec(t, "CREATE ROLE limited LOGIN")
@@ -60,10 +60,14 @@ func (d database) testGroupWithRefusedRow(t *testing.T) {
 		b := open(t, d.url+"&user=limited&table="+table, locker.Config{})
 		calls := acquireInGroup(t, b, requests("no grant", "a", "no release", "z")...)
 		wantError(t, servertest.Receive(t, calls[0]).err, "violates")
-		calls = releaseInGroup(t, b, succeed(t, calls[1:]...)...)
+		granted, broken := succeed(t, calls[1:]...), acquire(t, b, "broken")
+		calls = releaseInGroup(t, b, granted...)
 		wantError(t, servertest.Receive(t, calls[1]).err, "violates")
 		succeed(t, calls[0], calls[2])
 		wantFree(t, b, "a", "no grant", "z")
+		check(t, b.Break(t.Context(), locker.Holding{Key: "broken", Token: broken.Token}))
+		acquire(t, b, "broken")
+		wantFailure(t, releaseInGroup(t, b, broken, granted[1])[0], locker.ErrLost)
 	}
 }
 
@@ -76,6 +80,25 @@ func (d database) testGroupWithFailedCommit(t *testing.T) {
 	calls := acquireInGroup(t, b, requests("a", "refused", "z")...)
 	wantFailure(t, calls[1], locker.ErrRefused)
 	wantHeld(t, b, succeed(t, calls[0], calls[2])...)
+}
+
+func (d database) testGroupWithSilentDial(t *testing.T) {
+	var silent atomic.Bool
+	b := open(t, d.url+"&table=dialing&connect_timeout=60", locker.Config{Dial: func(ctx context.Context, network, addr string) (net.Conn, error) {
+		if silent.Swap(false) {
+			<-ctx.Done()
+		}
+		return new(net.Dialer).DialContext(ctx, network, addr)
+	}})
+	b.DropIdle()
+	silent.Store(true)
+	ctx, cancel := context.WithTimeout(t.Context(), 5*time.Second) // half of what the dial takes
+	defer cancel()
+	free := b.TakePlaces()
+	calls := []<-chan result{startAcquire(ctx, b, request("a")), startAcquire(ctx, b, request("b"))}
+	awaitGathered(t, b, 2)
+	free()
+	wantHeld(t, b, succeed(t, calls...)...)
 }
 
 // The caller that has started a group is no different from the others.

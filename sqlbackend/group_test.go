@@ -27,6 +27,7 @@ func TestGroups(t *testing.T) {
 	t.Run("UncommittedInsert", d.testGroupWithUncommittedInsert)
 	t.Run("RefusedRow", d.testGroupWithRefusedRow)
 	t.Run("FailedCommit", d.testGroupWithFailedCommit)
+	t.Run("SilentDial", d.testGroupWithSilentDial)
 	t.Run("CanceledCaller", d.testCanceledMember)
 	t.Run("WithdrawalInFlight", d.testWithdrawalFromRunningGroup)
 	t.Run("LateStatement", d.testLateGroupIsBarred)

@@ -236,6 +236,11 @@ func try[T any](ctx context.Context, p *pool, priority priority, send func(sessi
 	if err != nil {
 		return zero, false, err
 	}
+	return tryInPlace(ctx, p, place, free, send)
+}
+
+// tryInPlace is try for a caller that has taken a place. It calls free once the server has replied.
+func tryInPlace[T any](ctx context.Context, p *pool, place int, free func(), send func(session) (T, error)) (zero T, sent bool, err error) {
 	var decided atomic.Bool // by whichever comes first: sending, or the caller leaving
 	var result T
 	done := make(chan error, 1)

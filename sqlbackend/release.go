@@ -11,7 +11,8 @@ import (
 
 // postgresReleaseGroup is Put's UPDATE for several releases, and returns the keys that it has written.
 // The arguments are arrays of the keys, old versions, new versions, request IDs and tokens. It skips
-// locked rows, so it waits for none.
+// locked rows, so it waits for none. As in groupOfRequests, the subquery hides the array's length. The
+// outer cast makes ANY take its result as an array, and not as a set of rows.
 var postgresReleaseGroup = skipPostgres.update(
 	`version = `+ofRow("$3::text[]")+`, request_id = `+ofRow("$4::text[]")+`, token = `+ofRow("$5::bigint[]")+`,
 		holder = '', ttl_ns = 0, written_us = {now}`,
@@ -43,7 +44,7 @@ func (s *store) repeatRelease(ctx context.Context, w write) error {
 	err := s.putAlone(ctx, w)
 	switch {
 	case errors.Is(err, casbackend.ErrConflict):
-		if stored, err := s.Get(ctx, w.key); err == nil && stored.Version == w.version {
+		if stored, readErr := s.Get(ctx, w.key); readErr == nil && stored.Version == w.version {
 			return nil
 		}
 		return errUnconfirmed

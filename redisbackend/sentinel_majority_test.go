@@ -7,6 +7,7 @@ import (
 	"strings"
 	"sync/atomic"
 	"testing"
+	"time"
 
 	"github.com/locker/locker"
 	"github.com/locker/locker/internal/servertest"
@@ -23,6 +24,8 @@ type mockSentinel struct {
 	addr    string
 	report  atomic.Pointer[sentinelReport] // nil while it is partitioned
 	queries atomic.Int32
+	delay   atomic.Int64 // of each reply that names the primary, as a time.Duration
+	peers   atomic.Int32 // the number of other Sentinels that it knows
 }
 
 // mockSentinels returns three Sentinels that all give the same report, and their URL.
@@ -40,7 +43,13 @@ func mockSentinels(t *testing.T, report sentinelReport) (sentinels []*mockSentin
 }
 
 func (s *mockSentinel) serve(conn net.Conn) {
-	pair := func(a, b string) string { return fmt.Sprintf("*2\r\n$%d\r\n%s\r\n$%d\r\n%s\r\n", len(a), a, len(b), b) }
+	array := func(items ...string) string {
+		reply := fmt.Sprintf("*%d\r\n", len(items))
+		for _, item := range items {
+			reply += fmt.Sprintf("$%d\r\n%s\r\n", len(item), item)
+		}
+		return reply
+	}
 	for lines := bufio.NewScanner(conn); lines.Scan(); {
 		report := s.report.Load()
 		if report == nil {
@@ -53,15 +62,30 @@ func (s *mockSentinel) serve(conn net.Conn) {
 		case "ping":
 			reply = "+PONG\r\n"
 		case "master":
-			reply = pair("config-epoch", fmt.Sprint(report.epoch))
+			reply = array("config-epoch", fmt.Sprint(report.epoch), "num-other-sentinels", fmt.Sprint(s.peers.Load()))
 		case "get-master-addr-by-name":
 			host, port, _ := net.SplitHostPort(report.primary.Addr)
-			reply = pair(host, port)
+			reply = array(host, port)
+			time.Sleep(time.Duration(s.delay.Load()))
 			s.queries.Add(1)
 		}
 		if _, err := conn.Write([]byte(reply)); err != nil {
 			return
 		}
+	}
+}
+
+func makeReplica(t *testing.T, server, primary *servertest.Server) {
+	t.Helper()
+	host, port, _ := net.SplitHostPort(primary.Addr)
+	servertest.Must(t, direct(t, server).ReplicaOf(t.Context(), host, port).Err())
+}
+
+func wantHeldOn(t *testing.T, server *servertest.Server, lease locker.Lease) {
+	t.Helper()
+	holding, err := open(t, "redis://"+server.Addr).Inspect(t.Context(), lease.Key)
+	if err != nil || holding.Token != lease.Token {
+		t.Errorf("the expected primary has %+v (%v), want token %d", holding, err, lease.Token)
 	}
 }
 
@@ -83,8 +107,7 @@ func TestFollowsRestartedMajorityOfSentinels(t *testing.T) {
 			sentinels[2].report.Store(&sentinelReport{primary, 0})
 			if demote {
 				sentinels[0].report.Store(nil)
-				host, port, _ := net.SplitHostPort(primary.Addr)
-				servertest.Must(t, direct(t, former).ReplicaOf(t.Context(), host, port).Err())
+				makeReplica(t, former, primary)
 			} else { // the client still hears the third, with its higher epoch
 				servertest.Must(t, former.Kill(t.Context()))
 			}
@@ -94,10 +117,7 @@ func TestFollowsRestartedMajorityOfSentinels(t *testing.T) {
 				lease, err = l.Acquire(t.Context(), try("after"))
 				return err == nil
 			})
-			holding, err := open(t, "redis://"+primary.Addr).Inspect(t.Context(), "after")
-			if err != nil || holding.Token != lease.Token {
-				t.Errorf("the majority's primary has %+v (%v), want token %d", holding, err, lease.Token)
-			}
+			wantHeldOn(t, primary, lease)
 		})
 	}
 }
@@ -124,6 +144,69 @@ func TestIgnoresStaleMinorityOfSentinels(t *testing.T) {
 				}
 				return stale.queries.Load() > before+2
 			})
+		})
+	}
+}
+
+// The first Sentinel to reply names another primary than the other two, with a higher epoch.
+func TestOpenWhileSentinelsDisagree(t *testing.T) {
+	t.Parallel()
+	for _, state := range []string{"a primary", "a replica", "down", "a primary, but they are two of five"} {
+		t.Run("the server that two name is "+state, func(t *testing.T) {
+			t.Parallel()
+			older, newer := start(t), start(t)
+			sentinels, rawURL := mockSentinels(t, sentinelReport{older, 0})
+			sentinels[0].report.Store(&sentinelReport{newer, 3})
+			for _, s := range sentinels[1:] {
+				s.delay.Store(int64(30 * time.Millisecond))
+			}
+			want := newer
+			switch state {
+			case "a primary":
+				want = older
+			case "a replica":
+				makeReplica(t, older, newer)
+			case "down":
+				servertest.Must(t, older.Kill(t.Context()))
+			default:
+				for _, s := range sentinels {
+					s.peers.Store(4)
+				}
+			}
+			wantHeldOn(t, want, acquire(t, open(t, rawURL), try("k")))
+		})
+	}
+}
+
+// Two Sentinels go back to a former primary, and the third is partitioned. The holder's primary is healthy.
+func TestKeepsPrimaryAgainstMistakenSentinels(t *testing.T) {
+	servertest.Long(t) // it outlasts a periodic survey, and the time that a majority gets to catch up
+	t.Parallel()
+	for _, state := range []string{"a replica", "down", "a primary, but they are two of five"} {
+		t.Run("the server that two name is "+state, func(t *testing.T) {
+			t.Parallel()
+			former, primary := start(t), start(t)
+			sentinels, rawURL := mockSentinels(t, sentinelReport{primary, 3})
+			l := open(t, rawURL)
+			held := acquire(t, l, try("k"))
+			switch state {
+			case "a replica":
+				makeReplica(t, former, primary)
+			case "down":
+				servertest.Must(t, former.Kill(t.Context()))
+			default:
+				for _, s := range sentinels {
+					s.peers.Store(4)
+				}
+			}
+			sentinels[0].report.Store(nil)
+			sentinels[1].report.Store(&sentinelReport{former, 0})
+			sentinels[2].report.Store(&sentinelReport{former, 0})
+			for end := time.Now().Add(17 * time.Second); time.Now().Before(end); time.Sleep(200 * time.Millisecond) {
+				if _, err := l.Extend(t.Context(), held); err != nil {
+					t.Fatalf("Extend: %v", err)
+				}
+			}
 		})
 	}
 }

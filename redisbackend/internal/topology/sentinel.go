@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"net"
+	"slices"
 	"strconv"
 	"strings"
 	"sync"
@@ -24,6 +25,13 @@ import (
 // A Sentinel that does not reply is asked again after minFollowDelay to maxFollowDelay. The other
 // Sentinels usually announce the same failover meanwhile.
 const minFollowDelay, maxFollowDelay = 500 * time.Millisecond, time.Second
+
+const (
+	// secondOpinionTimeout is how long the other Sentinels get to reply when one disagrees with the choice.
+	secondOpinionTimeout = time.Second
+	// roleTimeout is how long a disputed primary gets to confirm its role, including the connection.
+	roleTimeout = 2 * time.Second
+)
 
 // sentinel is a Router for the primary that Sentinels name.
 //
@@ -63,87 +71,126 @@ func OpenSentinel(ctx context.Context, primary, sentinels transport.Config, addr
 
 // watch queries a Sentinel whenever it announces a failover or may have announced one.
 func (s *sentinel) watch(n *transport.Node) {
-	announced := make(refresher, 1)
+	announced, subscribed := make(refresher, 1), make(refresher, 1)
 	s.gate.Go(notify.Subscription{
 		Source:      n,
 		Channel:     "+switch-master",
-		OnSubscribe: func(bool) { announced.request() },
+		OnSubscribe: func(bool) { subscribed.request() },
 		OnMessage: func(payload string) {
 			if strings.HasPrefix(payload, s.name+" ") {
 				announced.request()
 			}
 		},
 	}.Run)
-	s.gate.Go(func(ctx context.Context) {
-		for {
-			select {
-			case <-announced:
-				s.follow(ctx, n)
-			case <-ctx.Done():
-				return
-			}
-		}
-	})
+	s.gate.Go(func(ctx context.Context) { s.followEach(ctx, n, announced, true) })
+	s.gate.Go(func(ctx context.Context) { s.followEach(ctx, n, subscribed, false) })
 }
 
-// follow queries a Sentinel until it replies, because announcements are not repeated.
-func (s *sentinel) follow(ctx context.Context, n *transport.Node) {
+// followEach calls follow for each request, until ctx is done.
+func (s *sentinel) followEach(ctx context.Context, n *transport.Node, requests refresher, announced bool) {
 	for {
-		view, err := s.ask(ctx, n)
-		if err == nil {
-			s.hear(view)
-		}
-		if !errors.Is(err, locker.ErrUnavailable) {
-			return
-		}
-		if !pace.Sleep(ctx, pace.Between(minFollowDelay, maxFollowDelay)) {
+		select {
+		case <-requests:
+			s.follow(ctx, n, announced)
+		case <-ctx.Done():
 			return
 		}
 	}
 }
 
-// hear considers one Sentinel's view, and has the others asked if it disagrees with the choice.
-func (s *sentinel) hear(view sentinelView) {
+// follow queries a Sentinel until it replies, because announcements are not repeated. If it disagrees
+// with the choice, follow asks the others too.
+func (s *sentinel) follow(ctx context.Context, n *transport.Node, announced bool) {
+	view, err := s.ask(ctx, n)
+	for errors.Is(err, locker.ErrUnavailable) && pace.Sleep(ctx, pace.Between(minFollowDelay, maxFollowDelay)) {
+		view, err = s.ask(ctx, n)
+	}
+	if err != nil {
+		return
+	}
+	view.announced = announced
+	if agreed := s.hear(view); !agreed {
+		others := slices.DeleteFunc(slices.Clone(s.sentinels), func(other *transport.Node) bool { return other == n })
+		_ = s.survey(ctx, others, view) // it cannot fail, since it has a view
+	}
+}
+
+// hear follows an announced failover, and reports whether view agreed with the choice before that.
+func (s *sentinel) hear(view sentinelView) (agreed bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if !s.choice.matches(view) {
-		s.refresh.request()
-	}
-	s.choice.hear(view)
+	agreed = view.configuration == s.choice.configuration
+	s.choice.announce(view)
 	s.connect()
+	return agreed
 }
 
 // reload asks all Sentinels. A minority suffices if no more of them reply.
-func (s *sentinel) reload(ctx context.Context) error {
+func (s *sentinel) reload(ctx context.Context) error { return s.survey(ctx, s.sentinels) }
+
+// survey updates the choice from the views of nodes, and those that were heard from other Sentinels.
+func (s *sentinel) survey(ctx context.Context, nodes []*transport.Node, heard ...sentinelView) error {
 	primary, known := s.current()
-	demoted := primary != nil && s.demoted.Swap(nil) == primary
-	views, errs := transport.Survey[sentinelView]{
+	p := poll{demoted: primary != nil && s.demoted.Swap(nil) == primary}
+	asking := ctx
+	if len(heard) > 0 { // Survey waits long for a first reply, and the other Sentinels may be silent
+		var cancel context.CancelFunc
+		asking, cancel = context.WithTimeout(ctx, secondOpinionTimeout)
+		defer cancel()
+	}
+	replies, errs := transport.Survey[sentinelView]{
 		Ask: s.ask, Need: 1,
-		Enough: func(views []sentinelView) bool {
-			majority, ok := majorityOf(views, len(s.sentinels))
+		Enough: func(replies []sentinelView) bool {
+			majority, ok := majorityOf(slices.Concat(heard, replies), len(s.sentinels))
 			return ok && majority.epoch >= known
 		},
-	}.Run(ctx, s.sentinels)
-	if len(views) == 0 {
+	}.Run(asking, nodes)
+	p.views = slices.Concat(heard, replies)
+	if len(p.views) == 0 {
 		return fmt.Errorf("no Sentinel named the primary: %w", transport.Join(errs))
 	}
 	if primary == nil {
-		for _, view := range views {
+		for _, view := range p.views {
 			s.replicas = max(s.replicas, view.replicas)
 		}
+	}
+	if addr, ok := s.challenger(p.views); ok && !s.isPrimary(ctx, addr) {
+		p.refuted = addr
 	}
 
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	overtaken := s.primary != primary || s.choice.epoch != known // by an announcement, so the views may be older
+	overtaken := s.primary != primary || s.choice.epoch != known // by other news, so the views may be older
 	if !overtaken {
-		s.choice.tally(views, demoted, time.Now())
+		s.choice.tally(p, time.Now())
 		s.connect()
 	}
 	if overtaken || s.choice.disputed() {
 		s.refresh.request()
 	}
 	return nil
+}
+
+func (s *sentinel) challenger(views []sentinelView) (addr string, ok bool) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.choice.challenger(views)
+}
+
+// isPrimary reports whether the server at addr replies in time, and does not say that it is a replica.
+func (s *sentinel) isPrimary(ctx context.Context, addr string) bool {
+	ctx, cancel := context.WithTimeout(ctx, roleTimeout)
+	defer cancel()
+	n := transport.Dial(s.cfg.At(addr))
+	defer n.Abort()
+	fields, err := transport.Query(ctx, n, func(ctx context.Context, client redis.UniversalClient) ([]any, error) {
+		return client.Do(ctx, "hello").Slice() // unlike ROLE and INFO, it needs no permission
+	})
+	if err != nil {
+		return transport.IsRefusal(err.Error()) // the command may have been renamed
+	}
+	role := slices.Index(fields, "role") + 1
+	return role < len(fields) && fields[role] != "replica"
 }
 
 // connect switches to the chosen primary. It requires s.mu.
@@ -172,11 +219,10 @@ func (s *sentinel) ask(ctx context.Context, n *transport.Node) (sentinelView, er
 		default:
 			return view, err
 		}
-		view.sentinel = n.Addr
-		view.hasEpoch = details.Val()["config-epoch"] != ""
 		view.primary = net.JoinHostPort(addr.Val()[0], addr.Val()[1])
 		view.epoch, _ = strconv.Atoi(details.Val()["config-epoch"])
 		view.replicas, _ = strconv.Atoi(details.Val()["num-slaves"])
+		view.peers, _ = strconv.Atoi(details.Val()["num-other-sentinels"])
 		return view, nil
 	})
 	if transport.HasCode(err, "NOAUTH", "WRONGPASS", "NOPERM") {

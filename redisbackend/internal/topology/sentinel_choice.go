@@ -10,126 +10,163 @@ import (
 // configurations every two seconds.
 const settleTime = 4 * time.Second
 
+// configuration is a primary, and the epoch of the failover that promoted it.
+type configuration struct {
+	primary string
+	epoch   int // 0 if the user may not read it
+}
+
 // sentinelView is what one Sentinel reports.
 type sentinelView struct {
-	sentinel string // its own address
-	primary  string
-	epoch    int
-	hasEpoch bool // false if the user may not read it
-	replicas int
+	configuration
+	replicas  int
+	peers     int  // the number of other Sentinels that it knows, listed in the URL or not
+	announced bool // it has just published +switch-master
+}
+
+// poll is the result of one survey of the Sentinels.
+type poll struct {
+	views   []sentinelView // at least one
+	demoted bool           // the chosen primary has just said that it is a replica
+	refuted string         // the address from [choice.challenger], if that server is down or a replica
 }
 
 // choice decides which primary to use when Sentinels disagree.
 //
-// A higher epoch is followed at once, even from one Sentinel, because that is how a failover first
-// shows. But Sentinels that restart from a template begin again at epoch 0. So a majority that keeps
-// to a lower epoch overrules the higher one.
+// A majority wins, unless its primary is down or a replica. Otherwise the highest epoch wins. Epochs
+// alone cannot decide, because Sentinels that restart from a template begin again at 0.
+//
+// A failover shows on one Sentinel first. So an announced one is followed at once, and a majority
+// has settleTime to catch up before it takes the choice back to a lower epoch.
 type choice struct {
-	size int // the number of Sentinels in the URL
+	listed int // the number of Sentinels in the URL
 
-	primary   string // empty until a Sentinel has replied
-	epoch     int
-	confirmed bool      // a majority has named primary
-	dissent   time.Time // since when a majority has reported a lower epoch; zero if it has not
-
-	// An epoch below overruled may date from before the restart. It counts only from a majority, or
-	// from a Sentinel that has since agreed with the choice.
-	overruled int
-	agreed    map[string]bool
+	configuration                        // empty until a Sentinel has replied
+	confirmed     bool                   // a majority has named primary
+	dissent       time.Time              // since when a majority has had a lower epoch; zero if it has not
+	outvoted      map[configuration]bool // those that have lost to a majority despite a higher epoch
 }
 
-func newChoice(size int) choice { return choice{size: size, agreed: make(map[string]bool)} }
+func newChoice(listed int) choice {
+	return choice{listed: listed, outvoted: make(map[configuration]bool)}
+}
 
-// hear considers the view of a single Sentinel.
-func (c *choice) hear(view sentinelView) {
-	mayPredateRestart := view.epoch < c.overruled && !c.agreed[view.sentinel]
-	// Epochs cannot order two primaries if they are equal. Only a majority then replaces a majority's choice.
-	winsTie := !c.confirmed || !view.hasEpoch
-	newer := view.epoch > c.epoch || view.epoch == c.epoch && winsTie
-	if newer && !mayPredateRestart {
-		c.adopt(view)
+// announce follows an announced failover to a higher epoch, without waiting for other Sentinels.
+func (c *choice) announce(view sentinelView) {
+	if view.announced && view.epoch > c.epoch {
+		c.adopt(view.configuration)
 	}
-	c.noteAgreement(view)
 }
 
-// tally considers the replies to one survey of all Sentinels, of which there is at least one. If
-// demoted is true, the chosen primary has just said that it is a replica.
-func (c *choice) tally(views []sentinelView, demoted bool, now time.Time) {
-	suspect := c.primary
-	if demoted {
+// challenger returns the majority's primary if it would displace the chosen one without a higher
+// epoch, or beat a newer one among views. The caller must then check that server for [poll.refuted].
+func (c *choice) challenger(views []sentinelView) (addr string, ok bool) {
+	winner, ok := c.winner(views)
+	if !ok {
+		return "", false
+	}
+	displacesChoice := c.primary != "" && c.primary != winner.primary && c.epoch >= winner.epoch
+	beatsNewer := slices.ContainsFunc(views, func(view sentinelView) bool {
+		return view.epoch > winner.epoch && !c.outvoted[view.configuration]
+	})
+	return winner.primary, displacesChoice || beatsNewer
+}
+
+// tally updates the choice after a survey.
+func (c *choice) tally(p poll, now time.Time) {
+	if p.demoted {
 		c.confirmed = false
 	}
-	allRestarted := len(views) == c.size && newestView(views).epoch < c.epoch
-	if allRestarted {
-		c.overrule(newestView(views))
-	}
-	for _, view := range views {
-		c.hear(view)
-	}
-	majority, ok := majorityOf(views, c.size)
-	refuted := demoted && c.primary == suspect // the demotion says nothing against a successor
-	settled := c.disputed() && now.Sub(c.dissent) >= settleTime
+	winner, ok := c.winner(p.views)
+	mayBeLagging := winner.epoch < c.epoch && !p.demoted && !c.allRestarted(p.views)
 	switch {
-	case !ok:
+	case !ok, winner.primary == p.refuted:
 		c.dissent = time.Time{}
-	case majority.epoch >= c.epoch:
-		c.adopt(majority)
-		c.confirmed = true
-	case refuted, settled:
-		c.overrule(majority)
-		c.confirmed = true
-	case !c.disputed():
+		c.followNewest(p)
+	case mayBeLagging && !c.disputed():
 		c.dissent = now
-	}
-	for _, view := range views {
-		c.noteAgreement(view)
+	case mayBeLagging && now.Sub(c.dissent) < settleTime: // it still has time
+	default:
+		c.followMajority(winner, p.views)
 	}
 }
 
 // disputed reports whether a majority is about to overrule the choice, unless it catches up.
 func (c *choice) disputed() bool { return !c.dissent.IsZero() }
 
-// matches reports whether a Sentinel agrees with the choice.
-func (c *choice) matches(view sentinelView) bool {
-	return view.primary == c.primary && view.epoch == c.epoch
+// winner returns the configuration of the majority. If all listed Sentinels have restarted, their
+// newest one counts as that, since none is left to speak for the choice.
+func (c *choice) winner(views []sentinelView) (_ configuration, ok bool) {
+	majority, ok := majorityOf(views, c.listed)
+	if !ok && c.allRestarted(views) {
+		return newestOf(views), true
+	}
+	return majority, ok
 }
 
-func (c *choice) noteAgreement(view sentinelView) {
-	if c.matches(view) {
-		c.agreed[view.sentinel] = true
+func (c *choice) allRestarted(views []sentinelView) bool {
+	return len(views) == c.listed && newestOf(views).epoch < c.epoch
+}
+
+// followMajority adopts winner, and remembers the newer configurations that it has beaten.
+func (c *choice) followMajority(winner configuration, views []sentinelView) {
+	if c.epoch > winner.epoch {
+		c.outvoted[c.configuration] = true
+	}
+	for _, view := range views {
+		if view.epoch > winner.epoch {
+			c.outvoted[view.configuration] = true
+		}
+	}
+	c.adopt(winner)
+	c.confirmed = true
+}
+
+// followNewest adopts the highest epoch, if that is not lower than the choice's.
+func (c *choice) followNewest(p poll) {
+	for _, view := range p.views {
+		if view.primary == p.refuted || c.outvoted[view.configuration] {
+			continue
+		}
+		// Equal epochs cannot order two primaries, and all are equal if the user may not read them.
+		// A minority then replaces a majority's choice only by announcing a failover.
+		winsTie := !c.confirmed || view.announced
+		if view.epoch > c.epoch || view.epoch == c.epoch && winsTie {
+			c.adopt(view.configuration)
+		}
 	}
 }
 
-func (c *choice) adopt(view sentinelView) {
-	if view.primary != c.primary {
+func (c *choice) adopt(next configuration) {
+	if next.primary != c.primary {
 		c.confirmed = false
 	}
-	c.primary = view.primary
-	c.epoch = view.epoch
+	c.configuration = next
 	c.dissent = time.Time{}
+	delete(c.outvoted, next)
 }
 
-// overrule adopts a view with a lower epoch.
-func (c *choice) overrule(view sentinelView) {
-	c.overruled = max(c.overruled, c.epoch+1)
-	clear(c.agreed)
-	c.adopt(view)
+func newestOf(views []sentinelView) configuration {
+	byEpoch := func(a, b sentinelView) int { return cmp.Compare(a.epoch, b.epoch) }
+	return slices.MaxFunc(views, byEpoch).configuration
 }
 
-func newestView(views []sentinelView) sentinelView {
-	return slices.MaxFunc(views, func(a, b sentinelView) int { return cmp.Compare(a.epoch, b.epoch) })
-}
-
-// majorityOf returns the newest view of the primary that more than half of size Sentinels name.
-func majorityOf(views []sentinelView, size int) (_ sentinelView, ok bool) {
+// majorityOf returns the newest configuration of the primary that more than half of all Sentinels
+// name. That includes those that the URL omits, which may have promoted another.
+func majorityOf(views []sentinelView, listed int) (_ configuration, ok bool) {
 	byPrimary := make(map[string][]sentinelView)
 	for _, view := range views {
 		byPrimary[view.primary] = append(byPrimary[view.primary], view)
 	}
 	for _, agreeing := range byPrimary {
-		if len(agreeing) > size/2 {
-			return newestView(agreeing), true
+		// Only their own count is used. A stale Sentinel may still count those that they have replaced.
+		total := listed
+		for _, view := range agreeing {
+			total = max(total, view.peers+1)
+		}
+		if len(agreeing) > total/2 {
+			return newestOf(agreeing), true
 		}
 	}
-	return sentinelView{}, false
+	return configuration{}, false
 }

@@ -59,8 +59,16 @@ func TestNodeAddr(t *testing.T) {
 // staleSentinel is a hook that reports an old primary, or hangs.
 type staleSentinel struct{ hangs bool }
 
-func (staleSentinel) DialHook(next redis.DialHook) redis.DialHook          { return next }
-func (staleSentinel) ProcessHook(next redis.ProcessHook) redis.ProcessHook { return next }
+func (staleSentinel) DialHook(next redis.DialHook) redis.DialHook { return next }
+
+// ProcessHook replies to HELLO in place of the old primary.
+func (staleSentinel) ProcessHook(redis.ProcessHook) redis.ProcessHook {
+	return func(_ context.Context, cmd redis.Cmder) error {
+		cmd.(*redis.Cmd).SetVal([]any{"role", "master"})
+		return nil
+	}
+}
+
 func (s staleSentinel) ProcessPipelineHook(redis.ProcessPipelineHook) redis.ProcessPipelineHook {
 	return func(ctx context.Context, cmds []redis.Cmder) error {
 		if s.hangs {
@@ -76,7 +84,7 @@ func (s staleSentinel) ProcessPipelineHook(redis.ProcessPipelineHook) redis.Proc
 func TestLowerEpochIsNotTakenFromOneSentinel(t *testing.T) {
 	for replying, want := range map[int]string{1: "new:6379", 3: "old:6379"} {
 		s := &sentinel{gate: backend.NewGate(), choice: newChoice(3)}
-		s.sentinels = dialAll(transport.Config{
+		s.cfg = transport.Config{
 			Redis: redis.Options{Dialer: func(context.Context, string, string) (net.Conn, error) {
 				conn, _ := net.Pipe()
 				return conn, nil
@@ -87,8 +95,9 @@ func TestLowerEpochIsNotTakenFromOneSentinel(t *testing.T) {
 				client.AddHook(staleSentinel{hangs: len(opts.Addr) > replying})
 				return client
 			},
-		}, []string{"s", "ss", "sss"})
-		s.hear(sentinelView{primary: "new:6379", epoch: 5})
+		}
+		s.sentinels = dialAll(s.cfg, []string{"s", "ss", "sss"})
+		s.hear(sentinelView{configuration: configuration{"new:6379", 5}, announced: true})
 		if err := s.reload(t.Context()); err != nil || s.primary.Addr != want {
 			t.Errorf("with %d replies the primary is %s (%v), want %s", replying, s.primary.Addr, err, want)
 		}

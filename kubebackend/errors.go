@@ -46,6 +46,9 @@ func (e *statusError) isAboutRole() bool {
 	return e.Code == http.StatusForbidden && strings.Contains(e.Message, " cannot ")
 }
 
+// Permanent tells package job not to retry after a missing permission.
+func (e *statusError) Permanent() bool { return e.isAboutRole() }
+
 func (e *statusError) Is(target error) bool {
 	unknownOutcome := e.Code >= http.StatusInternalServerError || e.Code == http.StatusRequestTimeout
 	outage := unknownOutcome || e.Code == http.StatusTooManyRequests

@@ -115,6 +115,9 @@ type refusal struct{ error }
 
 func (r refusal) Unwrap() []error { return []error{r.error, locker.ErrRefused} }
 
+// Permanent tells package job not to retry after a missing permission.
+func (r refusal) Permanent() bool { return isDenied(r.error) }
+
 // transient is the error of a request that may succeed if it is repeated.
 type transient struct{ error }
 

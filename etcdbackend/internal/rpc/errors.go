@@ -104,8 +104,17 @@ const closedByServer = "the server closed the connection; if this persists, chec
 // ClosedByServer reports whether [Explain] has put err down to a connection that the server closed.
 func ClosedByServer(err error) bool { return strings.Contains(err.Error(), closedByServer) }
 
-// Explain adds advice to a non-nil error, if there is any.
+// denied reports whether the server has refused the user, as opposed to a token that can be replaced.
+func denied(err error) bool {
+	return errors.Is(err, rpctypes.ErrPermissionDenied) || errors.Is(err, rpctypes.ErrUserEmpty) ||
+		errors.Is(err, rpctypes.ErrAuthFailed)
+}
+
+// Explain adds advice to a non-nil error, if there is any. It marks a denial as permanent.
 func Explain(err error) error {
+	if denied(err) {
+		err = backend.Permanent(err)
+	}
 	for _, hint := range hints {
 		if strings.Contains(err.Error(), hint.fragment) {
 			return fmt.Errorf("%s: %w", hint.advice, err)

@@ -192,7 +192,7 @@ func Explain(err error) error {
 		return nil
 	}
 	if text, _, ok := strings.Cut(err.Error(), ", with args beginning with"); ok {
-		return errors.New(text) // the arguments may include a password
+		return backend.Permanent(errors.New(text)) // an unknown command, whose arguments may include a password
 	}
 	if isBroken(err) {
 		err = fmt.Errorf("the server closed the connection (if it requires TLS, write rediss://): %w", err)

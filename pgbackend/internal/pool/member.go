@@ -21,8 +21,9 @@ const (
 	keepControl   = 5 * time.Minute        // the same for the control session
 )
 
-// Proxies close idle connections, which frees their locks, and HAProxy does not count TCP keepalives as
-// traffic. So a session with a longer TTL than the default is pinged as often as that would be renewed.
+// Proxies close idle connections, which frees their locks, and HAProxy does not count TCP keepalives
+// as traffic. A lock with the default TTL is renewed every keepaliveInterval. A longer TTL means rarer
+// renewals, so a session that holds such a lock sends a ping after that much silence.
 const (
 	defaultTTL        = 15 * time.Second // of a locker.Client
 	keepaliveInterval = defaultTTL / 3
@@ -206,8 +207,11 @@ func (s *Member) run(ctx context.Context) {
 // stalled reports whether the session has owed a reply for so long that it is presumed dead.
 func (s *Member) stalled() bool { return s.Delay() > stallTimeout }
 
-// maintain reports whether the session should stay open. A statement restarts the idle timeout, so a
-// session in use gets one only while it has a valid lease. This process frees that when its TTL ends.
+// maintain sends the statements that are due, and reports whether the session should stay open.
+//
+// Every statement restarts the server's idle timeout, which is what expires a lock. So maintain sends
+// nothing on a session in use unless it has a valid lease. Pings cannot prolong such a lease, because
+// this process releases it when its TTL ends.
 func (s *Member) maintain() bool {
 	s.pool.mu.Lock()
 	defer s.pool.mu.Unlock()

@@ -19,9 +19,9 @@ var ErrMoved = errors.New("a connection pooler moves statements between server s
 	"or switch every client to postgres+table:// " +
 	"(package sqlbackend; LockTx works in transaction mode)")
 
-// errReachedStandby reports a probe that began on a primary and went on to a standby. A failover
-// can do that too, so it is an outage.
-var errReachedStandby = fmt.Errorf("%w; or else %w", ErrStandby, ErrMoved)
+// errReachedStandby reports a pooler that has sent a statement to a standby. The cause is load
+// balancing or a failover, so it is an outage.
+var errReachedStandby = fmt.Errorf("%w; if the URL already names the primary, %w", ErrStandby, ErrMoved)
 
 // probeTimeout is how long the probe waits for its notification.
 const probeTimeout = 2 * time.Second

@@ -143,6 +143,8 @@ func (d *Dialer) claim(ctx context.Context, s *Session, t query.Timeout, probes 
 		return err
 	case version < minVersion:
 		return fmt.Errorf("PostgreSQL %d is not supported: version 14 or later is required", version/10000)
+	case standby && s.Pooled():
+		return errReachedStandby
 	case standby:
 		return ErrStandby
 	case s.Pooled() && !d.probed.Load():

@@ -27,9 +27,17 @@ func withoutRetries(ctx context.Context) context.Context {
 	return ctx
 }
 
-// retry calls access once, and again after a retryable error while ctx is not done and the lock is valid.
+// retry calls access once, and again after a retryable error while the lock is valid. It gives up
+// when ctx is done or retryTimeout has passed.
+//
+// Once the work has succeeded, giving up would make it run again. Then retry goes on for retryTimeout
+// even if ctx is done, and beyond that during an outage until ctx is done.
 func (r *runner) retry(ctx context.Context, access func(context.Context) error) error {
-	waiting, stop := context.WithTimeout(ctx, retryTimeout)
+	parent := ctx
+	if r.workDone {
+		parent = context.WithoutCancel(ctx)
+	}
+	limited, stop := context.WithTimeout(parent, retryTimeout)
 	defer stop()
 	var outage error
 	for retry := 0; ; retry++ {
@@ -46,22 +54,33 @@ func (r *runner) retry(ctx context.Context, access func(context.Context) error) 
 			return err
 		}
 		outage = err
-		timer := time.NewTimer(pace.Jitter(recordBackoff.Delay(retry)))
-		select {
-		case <-timer.C:
-		case <-waiting.Done():
-			return err
-		case <-r.lock.Done():
+		due := time.NewTimer(pace.Jitter(recordBackoff.Delay(retry))).C
+		unlimited := r.workDone && errors.Is(err, locker.ErrUnavailable)
+		if unlimited && r.await(ctx, due) {
+			continue
+		}
+		if !r.await(limited, due) {
 			return err
 		}
+	}
+}
+
+// await reports whether due fires before ctx is done or the lock ends.
+func (r *runner) await(ctx context.Context, due <-chan time.Time) bool {
+	select {
+	case <-due:
+		return true
+	case <-ctx.Done():
+		return false
+	case <-r.lock.Done():
+		return false
 	}
 }
 
 // retryable reports whether an access that has failed with err should be repeated.
 //
 // An unknown error can be a mistake in the configuration, which should fail promptly, or an outage in
-// a proxy's own words. Once the work has succeeded, giving up would make it run again, so the error
-// is then taken for an outage.
+// a proxy's own words. It is retried only once the work has succeeded.
 func (r *runner) retryable(err error) bool {
 	if errors.Is(err, locker.ErrUnavailable) {
 		return true

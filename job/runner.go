@@ -77,7 +77,7 @@ func (r *runner) run(ctx context.Context, lock *locker.Lock) error {
 	return r.call(ctx, r.job.Work, run, func(result error) error {
 		r.workDone = result == nil
 		if r.workDone && r.job.KeepCheckpoint {
-			if err := r.refresh(context.WithoutCancel(ctx)); err != nil {
+			if err := r.refresh(ctx); err != nil {
 				return r.job.fail(fmt.Errorf("the work succeeded, but that was not recorded: %w", err))
 			}
 		}
@@ -200,7 +200,7 @@ func (a Attempt) ended(result error) Attempt {
 // conclude writes the final state, and returns the run's result.
 func (r *runner) conclude(ctx context.Context, result error) error {
 	if result == nil {
-		if err := r.write(context.WithoutCancel(ctx)); err != nil {
+		if err := r.write(ctx); err != nil {
 			return r.job.fail(fmt.Errorf("the work succeeded, but that may not have been recorded: %w", err))
 		}
 		return nil

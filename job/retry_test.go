@@ -82,3 +82,39 @@ func TestUnknownErrorIsPromptUntilTheWorkSucceeds(t *testing.T) {
 		equal(t, "time taken", time.Since(began), 0)
 	})
 }
+
+func TestSuccessIsRecordedAfterALongOutage(t *testing.T) {
+	onSite(t, func(t *testing.T, s *site) {
+		s.do(job.Job{Period: "1", Work: func(context.Context, *job.Run) error {
+			s.host.failWrites(locker.ErrUnavailable, 10*time.Minute)
+			return nil
+		}}, nil)
+		s.do(job.Job{Period: "1", Work: fail}, job.ErrSucceeded)
+	})
+}
+
+func TestLongOutageEndsWithTheContextOrTheLock(t *testing.T) {
+	for name, c := range map[string]struct {
+		cancelAfter, maxHold, want time.Duration
+	}{
+		"canceled early": {cancelAfter: time.Second, maxHold: time.Hour, want: time.Minute},
+		"canceled late":  {cancelAfter: 5 * time.Minute, maxHold: time.Hour, want: 5 * time.Minute},
+		"the lock ends":  {cancelAfter: time.Hour, maxHold: 5 * time.Minute, want: 5 * time.Minute},
+	} {
+		t.Run(name, func(t *testing.T) {
+			onSite(t, func(t *testing.T, s *site) {
+				began := time.Now()
+				h := newHost(t, s.store, "host")
+				ctx, cancel := context.WithTimeout(t.Context(), c.cancelAfter)
+				defer cancel()
+				j := job.Job{Key: key, Options: []locker.Option{locker.WithMaxHold(c.maxHold)}}
+				j.Work = func(context.Context, *job.Run) error {
+					h.failWrites(locker.ErrUnavailable, 24*time.Hour)
+					return nil
+				}
+				equal(t, "ErrUnavailable", errors.Is(j.Do(ctx, h.client), locker.ErrUnavailable), true)
+				equal(t, "time taken", time.Since(began), c.want)
+			})
+		})
+	}
+}

@@ -50,6 +50,9 @@ func (j *job) runRecorded(ctx context.Context, client *locker.Client) {
 		j.announce(run)
 		err := j.step(ctx, run, j.runProgram)
 		finished = err == nil
+		if finished { // an outage holds up the record of a success until ctx or the lock ends
+			stopSignals = afterTermination(func() { interrupt(nil) })
+		}
 		return err
 	}
 	if j.recovery != "" {

@@ -54,6 +54,17 @@ func (j *job) handleSignals(interrupt func(error)) (stop func()) {
 	})
 }
 
+// afterTermination calls f if SIGINT or SIGTERM arrives before stop. Unlike handleSignals, it leaves
+// the signal in the job's queue, where it still limits the release.
+func afterTermination(f func()) (stop func()) {
+	ctx, cancel := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
+	unregister := context.AfterFunc(ctx, f)
+	return func() {
+		unregister()
+		cancel()
+	}
+}
+
 // releaseAfterSignal is how long a run that was told to end still tries to release or keep its lock.
 // Docker kills it after ten seconds.
 const releaseAfterSignal = 5 * time.Second

@@ -41,9 +41,11 @@ func runChore(ctx context.Context, chore func() error) error {
 	select {
 	case out = <-outcomes:
 	case <-ctx.Done():
+		silent := time.NewTimer(time.Until(silentAt))
+		defer silent.Stop()
 		select {
 		case out = <-outcomes:
-		case <-time.After(time.Until(silentAt)):
+		case <-silent.C:
 		}
 	}
 	repanic(out.panicked)

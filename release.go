@@ -142,10 +142,12 @@ func (l *Lock) stopRenewals(deadline time.Time) error {
 	if idle == nil {
 		return nil
 	}
+	overdue := time.NewTimer(time.Until(deadline))
+	defer overdue.Stop()
 	select {
 	case <-idle:
 		return nil
-	case <-time.After(time.Until(deadline)):
+	case <-overdue.C:
 		return fmt.Errorf("a canceled renewal did not return: %w", context.DeadlineExceeded)
 	}
 }

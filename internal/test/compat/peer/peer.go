@@ -89,7 +89,7 @@ func (p *Peer) Do(req Request, _ *Reply) error {
 		defer cancel()
 	}
 	return sentinel(p.client.Do(ctx, req.Key, func(context.Context, *locker.Lock) error {
-		<-time.After(req.Work)
+		<-time.NewTimer(req.Work).C // it ignores ctx
 		return nil
 	}))
 }

@@ -215,6 +215,9 @@ func (s *Member) stalled() bool { return s.Delay() > stallTimeout }
 func (s *Member) maintain() bool {
 	s.pool.mu.Lock()
 	defer s.pool.mu.Unlock()
+	if s.reservations > 0 {
+		s.pool.refreshLogin(backgroundLoginLifetime)
+	}
 	next := checkInterval
 	idle := time.Since(s.lastUsed)
 	dead := s.held == 0 && s.stalled() // a valid lease keeps even a silent session open

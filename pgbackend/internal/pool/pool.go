@@ -71,9 +71,10 @@ type Pool struct {
 	queued   int                // the number of callers blocked on waiters
 	nextDial time.Time          // connecting pauses until then after a failure
 
-	server  *wire.Reply                // identifies the server of the latest new session
-	revived map[*session.Session]int64 // the servers of spares that have been used; see revived.go
-	login   *task                      // the running call of checkLogin, or nil
+	server     *wire.Reply        // identifies the server of the latest new session
+	revived    []*session.Session // spares that have been used; see revived.go
+	login      *task              // the latest call of checkLogin, or nil
+	loginEnded time.Time          // zero while that is running
 }
 
 // New returns an empty Pool.
@@ -85,7 +86,6 @@ func New(cfg Config) *Pool {
 		waiters: make(chan struct{}, cfg.Waiters),
 		records: make(chan struct{}, cfg.Records),
 		places:  make(chan struct{}, cfg.Holders+cfg.Waiters+cfg.Records),
-		revived: make(map[*session.Session]int64),
 	}
 	if cfg.Records == 0 {
 		p.records = p.waiters

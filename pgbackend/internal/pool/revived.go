@@ -3,62 +3,67 @@ package pool
 import (
 	"context"
 	"errors"
-	"fmt"
-	"maps"
 	"slices"
+	"time"
 
 	"github.com/locker/locker/internal/backend/pglogin"
-	"github.com/locker/locker/internal/pace"
 	"github.com/locker/locker/pgbackend/internal/query"
 	"github.com/locker/locker/pgbackend/internal/session"
+	"github.com/locker/locker/pgbackend/internal/wire"
 )
 
 // A revived session is a spare that is in use again. Nothing shows that the server which refused the
-// login is still its own. So while the pool has one, every call first tries to log in:
+// login is still its own. So while the pool has one, it keeps trying to log in:
 //
-//	the login is refused       the call goes on
+//	the login is refused       the session stays in use
 //	it reaches the same server the session becomes an ordinary one
 //	it reaches another server  the session is ended, and its locks are lost
-//	it fails otherwise         so does the call
+//	it fails otherwise         so does a call that needs a session
+//
+// A call that needs a session waits for a recent login. Renewals and queued waiters have theirs already,
+// so the pool logs in for them in the background.
+
+// How long the result of a login is reused. Refused logins load a full server, and can lock an account.
+const (
+	loginLifetime           = 250 * time.Millisecond // for a call that needs a session
+	backgroundLoginLifetime = time.Second
+)
 
 var errServerMoved = errors.New("new connections lead to another server")
 
-// revive readies a spare for use, unless a later session has been opened on another server.
+// revive readies a spare for use, unless a later session is known to have been opened on another server.
 func (p *Pool) revive(ctx context.Context, spare *session.Session, t query.Timeout) error {
-	var own int64
-	if err := spare.Send(spare.SQL.SetTimeout(t)+";"+selectServer).Scan(ctx, &own); err != nil {
+	own := spare.Send(selectServer) // apart, because its failure would undo the timeout
+	if err := spare.Send(spare.SQL.SetTimeout(t)).Wait(ctx); err != nil {
 		return err
 	}
-	latest, err := p.latestServer(ctx)
-	if err != nil {
-		return err
-	}
-	if own != latest {
+	p.mu.Lock()
+	latest := p.server
+	p.mu.Unlock()
+	if serversDiffer(ctx, own, latest) {
 		return errServerMoved
 	}
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	maps.DeleteFunc(p.revived, func(s *session.Session, _ int64) bool { return s.Err() != nil })
-	p.revived[spare] = own
+	p.revived = slices.DeleteFunc(p.revived, func(s *session.Session) bool { return s.Err() != nil })
+	if !slices.Contains(p.revived, spare) {
+		p.revived = append(p.revived, spare)
+	}
 	return nil
 }
 
-// latestServer returns the server of the latest new session. There must have been one.
-func (p *Pool) latestServer(ctx context.Context) (server int64, err error) {
-	p.mu.Lock()
-	reply := p.server
-	p.mu.Unlock()
-	err = reply.Scan(ctx, &server)
-	return server, err
+// serversDiffer compares two replies to selectServer. A failed one is no evidence: the role may not be
+// allowed to run the statement, or its session may have ended.
+func serversDiffer(ctx context.Context, a, b *wire.Reply) bool {
+	var first, second int64
+	known := a.Scan(ctx, &first) == nil && b.Scan(ctx, &second) == nil
+	return known && first != second
 }
 
-// checkRevived returns nil if a call may use the pool's sessions. Concurrent calls share one login.
+// checkRevived returns nil if a call may use the pool's sessions.
 func (p *Pool) checkRevived(ctx context.Context) error {
 	p.mu.Lock()
-	if p.login == nil && p.usesRevived() {
-		p.login = p.start(p.checkLogin)
-	}
-	login := p.login
+	login := p.refreshLogin(loginLifetime)
 	p.mu.Unlock()
 	if login == nil {
 		return nil
@@ -66,48 +71,66 @@ func (p *Pool) checkRevived(ctx context.Context) error {
 	return login.wait(ctx)
 }
 
+// refreshLogin returns a call of checkLogin that is running or has ended within lifetime, and starts one
+// if necessary. It returns nil if no revived session is in use. It requires p.mu.
+func (p *Pool) refreshLogin(lifetime time.Duration) *task {
+	if !p.usesRevived() {
+		return nil
+	}
+	running := p.login != nil && p.loginEnded.IsZero()
+	if !running && time.Since(p.loginEnded) >= lifetime {
+		p.loginEnded = time.Time{}
+		p.login = p.start(p.checkLogin)
+	}
+	return p.login
+}
+
 // usesRevived reports whether a call could get a revived session. It requires p.mu.
 func (p *Pool) usesRevived() bool {
-	isRevived := func(s *Member) bool {
-		_, revived := p.revived[s.Session]
-		return revived && s.alive()
-	}
+	isRevived := func(s *Member) bool { return slices.Contains(p.revived, s.Session) && s.alive() }
 	return p.control != nil && isRevived(p.control) || slices.ContainsFunc(p.members, isRevived)
 }
 
-// checkLogin tries to log in. If that works, no session stays revived.
+// checkLogin tries to log in, and returns nil if that works or is refused.
 func (p *Pool) checkLogin(ctx context.Context) error {
-	server, err := p.findServer(ctx)
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	p.login = nil
-	switch {
-	case pglogin.Refused(err):
+	defer func() {
+		p.mu.Lock()
+		defer p.mu.Unlock()
+		p.loginEnded = time.Now()
+	}()
+	fresh, err := p.dial(ctx, p.timeout("idle", session.SetupTimeout))
+	if pglogin.Refused(err) {
 		return nil
-	case err != nil:
+	}
+	if err == nil {
+		err = p.settleRevived(ctx, fresh)
+		fresh.Close()
+	}
+	if err != nil {
 		return DialError{err}
 	}
-	for s, own := range p.revived {
-		if own != server {
-			s.Abort(errServerMoved)
-		}
-	}
-	clear(p.revived)
 	return nil
 }
 
-// findServer returns the server that a new session reaches.
-func (p *Pool) findServer(ctx context.Context) (int64, error) {
-	s, err := p.dial(ctx, p.timeout("idle", session.SetupTimeout))
-	if err != nil {
-		return 0, err
+// settleRevived ends the revived sessions that the server of a new one does not have. The others become
+// ordinary sessions.
+func (p *Pool) settleRevived(ctx context.Context, fresh *session.Session) error {
+	timer := time.AfterFunc(session.SetupTimeout, func() { fresh.Abort(session.ErrNoReply) })
+	defer timer.Stop()
+	p.mu.Lock()
+	revived := slices.Clone(p.revived)
+	p.mu.Unlock()
+	for _, s := range revived {
+		rows, err := fresh.Send(s.SQL.Find()).Rows(ctx)
+		if err != nil {
+			return err
+		}
+		if len(rows) == 0 {
+			s.Abort(errServerMoved)
+		}
 	}
-	defer s.Close()
-	ctx, cancel := context.WithTimeout(ctx, pace.Silence)
-	defer cancel()
-	server, err := p.latestServer(ctx)
-	if errors.Is(err, context.DeadlineExceeded) {
-		err = fmt.Errorf("%w: %w", session.ErrNoReply, err)
-	}
-	return server, err
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.revived = slices.DeleteFunc(p.revived, func(s *session.Session) bool { return slices.Contains(revived, s) })
+	return nil
 }

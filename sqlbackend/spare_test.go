@@ -25,6 +25,9 @@ type serverName struct {
 
 func (n *serverName) point(addr string) { n.addr.Store(&addr) }
 
+// outlastRefusal waits until the pool no longer relies on its latest refused login.
+func outlastRefusal() { time.Sleep(250 * time.Millisecond) }
+
 func (n *serverName) dial(ctx context.Context, network, _ string) (net.Conn, error) {
 	addr := *n.addr.Load()
 	if addr == "" {
@@ -113,6 +116,7 @@ func TestLastConnectionOutlivesItsTimers(t *testing.T) {
 		calls.Wait()
 
 		d.allowLogin(t, true)
+		outlastRefusal()
 		if inSession(t, b, sessionID) == first {
 			t.Error("the old connection is used although a new one works")
 		}
@@ -138,6 +142,7 @@ func TestIdleClientDoesNotReturnToAFormerServer(t *testing.T) {
 			awaitSpare(t, b)
 
 			name.point("")
+			outlastRefusal()
 			if _, err := b.Acquire(t.Context(), request("k")); !errors.Is(err, locker.ErrUnavailable) {
 				t.Errorf("while no server replies: got %v, want ErrUnavailable", err)
 			}
@@ -145,6 +150,7 @@ func TestIdleClientDoesNotReturnToAFormerServer(t *testing.T) {
 			name.point(current.server.Addr)
 			awaitSpare(t, b)
 			current.allowLogin(t, true)
+			outlastRefusal()
 			if _, err := b.Acquire(t.Context(), request("k")); !errors.Is(err, locker.ErrHeld) {
 				t.Errorf("once the login works: got %v, want ErrHeld", err)
 			}

@@ -8,6 +8,9 @@ var outdated = map[*release]map[string]string{
 		"etcdbackend.TestFullDatabase": fullEtcd,
 		"kubebackend.TestInPod":        emptyCA,
 	},
+	release5: {
+		"sqlbackend.TestLastConnectionOutlivesItsTimers": "the spare stands in for a refused login, and not for a failed dial",
+	},
 }
 
 const fullEtcd = "a full database is an outage, and not a configuration error"

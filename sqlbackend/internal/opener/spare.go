@@ -5,22 +5,29 @@ import (
 	"database/sql/driver"
 	"io"
 	"sync"
+	"time"
 
 	"github.com/locker/locker/internal/pace"
 )
+
+// refusalLifetime is how long a refused login stands for later ones. Refused logins load a full server,
+// and can lock an account.
+const refusalLifetime = 250 * time.Millisecond
 
 // spareConnector keeps the pool's last connection open until a new one works.
 //
 // The pool closes connections on timers, but after a change of password, or on a full server, it
 // cannot replace them. The spare is used only then. Its server's name may have moved long ago, so it
-// stands in for one refused login at a time, and never stays in the pool.
+// needs a recent refusal for each statement, and never stays in the pool.
 type spareConnector struct {
 	Connector
 
-	mu     sync.Mutex
-	inPool int       // how many connections the pool has, apart from the spare
-	spare  spareSlot // nil if there is no spare
-	closed bool
+	mu        sync.Mutex
+	inPool    int       // how many connections the pool has, apart from the spare
+	spare     spareSlot // nil if there is no spare
+	spareUsed time.Time // when it last served a statement
+	refused   time.Time // when the latest login ended; zero unless it was refused
+	closed    bool
 }
 
 // spareSlot holds the spare while it is not in use. It is closed when the spare is given up.
@@ -38,18 +45,53 @@ type driverConn interface {
 }
 
 func (c *spareConnector) Connect(ctx context.Context) (driver.Conn, error) {
+	var spare *lentConn
+	if c.refusedWithin(pace.Silence) { // callers queue for the spare first, so that only one logs in
+		spare = c.borrowSpare(ctx)
+	}
+	if spare != nil && c.refusedWithin(refusalLifetime) {
+		return spare, nil
+	}
 	conn, err := c.Connector.Connect(ctx)
-	if err == nil {
-		return c.lend(conn.(driverConn)), nil
+	refused := err != nil && c.LoginRefused(err)
+	c.noteLogin(refused)
+	if refused {
+		return c.standIn(ctx, spare, err)
 	}
-	if !c.LoginRefused(err) {
+	if spare != nil {
+		_ = spare.Close() // returns it
+	}
+	if err != nil {
 		return nil, err
 	}
-	spare := c.borrowSpare(ctx)
+	return c.lend(conn.(driverConn)), nil
+}
+
+// standIn returns the spare, which the caller may have borrowed already, or else the refusal.
+func (c *spareConnector) standIn(ctx context.Context, spare *lentConn, refusal error) (driver.Conn, error) {
 	if spare == nil {
-		return nil, err
+		spare = c.borrowSpare(ctx)
+	}
+	if spare == nil {
+		return nil, refusal
 	}
 	return spare, nil
+}
+
+func (c *spareConnector) noteLogin(refused bool) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.refused = time.Time{}
+	if refused {
+		c.refused = time.Now()
+	}
+}
+
+// refusedWithin reports whether the latest login was refused, less than d ago.
+func (c *spareConnector) refusedWithin(d time.Duration) bool {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return time.Since(c.refused) < d
 }
 
 // Close is called by sql.DB.Close.
@@ -85,14 +127,15 @@ func (c *spareConnector) borrowSpare(ctx context.Context) *lentConn {
 	if conn == nil {
 		return nil
 	}
-	ctx, cancel := context.WithTimeout(ctx, pace.Silence)
-	defer cancel()
-	if conn.Ping(ctx) != nil {
+	c.mu.Lock()
+	spare := &lentConn{driverConn: conn, from: c, slot: slot, used: c.spareUsed}
+	c.mu.Unlock()
+	if !spare.works(ctx) {
 		c.giveUp(slot)
 		_ = conn.Close() // the refusal says more
 		return nil
 	}
-	return &lentConn{driverConn: conn, from: c, slot: slot}
+	return spare
 }
 
 // take returns the spare, or nil if there is none or it stays in use.
@@ -143,6 +186,7 @@ func (c *spareConnector) takeBack(conn *lentConn) (kept bool) {
 	if c.spare == nil {
 		c.spare = make(spareSlot, 1)
 	}
+	c.spareUsed = conn.used
 	c.spare <- conn.driverConn
 	return true
 }
@@ -152,15 +196,28 @@ type lentConn struct {
 	driverConn
 	from *spareConnector
 	slot spareSlot // where it came from, if it is the spare
+	used time.Time // when it last served a statement
 }
 
 func (c *lentConn) isSpare() bool { return c.slot != nil }
 
+// works checks the connection as the pool does before it reuses one. A slow ping would cost the only
+// connection, so it pings only one that the pool would have closed for being idle.
+func (c *lentConn) works(ctx context.Context) bool {
+	ctx, cancel := context.WithTimeout(ctx, pace.Silence)
+	defer cancel()
+	if c.ResetSession(ctx) != nil {
+		return false
+	}
+	return time.Since(c.used) < maxIdleTime || c.Ping(ctx) == nil
+}
+
 // Unwrap lets package sqlbackend find the connection's optional methods.
 func (c *lentConn) Unwrap() driver.Conn { return c.driverConn }
 
-// IsValid implements [driver.Validator]. It makes the pool close the spare after each use.
+// IsValid implements [driver.Validator]. The pool calls it after each use, and so closes the spare.
 func (c *lentConn) IsValid() bool {
+	c.used = time.Now()
 	if c.isSpare() {
 		return false
 	}

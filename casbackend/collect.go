@@ -25,11 +25,12 @@ type collector struct {
 	retention time.Duration
 	expired   func(context.Context, time.Duration) ([]Entry, error)
 	remove    func(context.Context, []Entry) (removed []Entry, _ error)
+	failures  int // scans in a row that have failed, and that no outage explains
 }
 
 // startCollector deletes one batch and continues in the background, if the store can delete.
 func (b *Backend) startCollector(ctx context.Context) {
-	c := collector{Backend: b}
+	c := &collector{Backend: b}
 	switch store := b.store.(type) {
 	case Deleter:
 		c.retention = retention
@@ -64,7 +65,7 @@ const scansPerWrite = 3
 
 // run deletes unused records until ctx is done. It pauses once this Backend's last write is old
 // enough to have been deleted, so that an idle client sends nothing.
-func (c collector) run(ctx context.Context) {
+func (c *collector) run(ctx context.Context) {
 	scansLeft := 0
 	for ctx.Err() == nil {
 		if scansLeft == 0 {
@@ -86,7 +87,7 @@ func (c collector) run(ctx context.Context) {
 }
 
 // scan deletes batches of unused records for as long as that makes progress.
-func (c collector) scan(ctx context.Context) {
+func (c *collector) scan(ctx context.Context) {
 	var previous []Entry
 	for ctx.Err() == nil {
 		batch := c.collectBatch(ctx)
@@ -104,7 +105,7 @@ func (c collector) scan(ctx context.Context) {
 }
 
 // collectBatch deletes one batch of unused records and returns it, or nil if it failed.
-func (c collector) collectBatch(ctx context.Context) []Entry {
+func (c *collector) collectBatch(ctx context.Context) []Entry {
 	bounded, cancel := context.WithTimeout(ctx, attemptTimeout)
 	defer cancel()
 	entries, err := c.expired(bounded, c.retention)
@@ -115,17 +116,36 @@ func (c collector) collectBatch(ctx context.Context) []Entry {
 		entries, err = c.remove(bounded, entries)
 	}
 	if err == nil {
+		c.failures = 0
 		return entries
 	}
 	if ctx.Err() != nil {
 		return nil
 	}
 	level := slog.LevelWarn
-	if bounded.Err() != nil || isOutage(err) { // a later scan deletes the records
+	mayPass := bounded.Err() != nil || isOutage(err)
+	if mayPass {
+		c.countFailure(ctx)
+	}
+	if mayPass && c.failures < failuresBeforeWarning { // a later scan may delete the records
 		level = slog.LevelDebug
 	}
 	c.opts.Logger.Log(ctx, level, "cannot delete unused lock records", "backend", c.opts.Name, "error", err)
 	return nil
+}
+
+// failuresBeforeWarning is high enough that an outage which ends just after a scan causes no warning.
+const failuresBeforeWarning = 3
+
+// countFailure counts a failed scan, and starts over if the store fails a read too. A scan of a large
+// table can time out on a healthy server every time. The first failure needs no read, which would delay New.
+func (c *collector) countFailure(ctx context.Context) {
+	ctx, cancel := context.WithTimeout(ctx, pace.Silence)
+	defer cancel()
+	c.failures++
+	if c.failures > 1 && c.probe(ctx) != nil {
+		c.failures = 0
+	}
 }
 
 // isOutage reports whether err can pass by itself. A Store need not mark a network error as such.

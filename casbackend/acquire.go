@@ -107,7 +107,7 @@ func (a *acquisition) run(ctx context.Context) (locker.Lease, error) {
 			delay = min(pollGrowth*delay, a.opts.PollInterval)
 		case ctx.Err() == nil: // anything but the end of a wait
 			return locker.Lease{}, err
-		case a.keepsLosing():
+		case a.keepsLosing(err):
 			return locker.Lease{}, fmt.Errorf("%w: %w", ctx.Err(), &locker.HeldError{Key: a.req.Key})
 		case held == nil: // it has learned nothing about the key
 			return locker.Lease{}, err
@@ -119,10 +119,13 @@ func (a *acquisition) run(ctx context.Context) (locker.Lease, error) {
 	}
 }
 
-// keepsLosing reports whether a rival has just beaten the call to the key. One that releases it within
-// a round trip is never seen as its holder. The call may since have backed off for up to a poll.
-func (a *acquisition) keepsLosing() bool {
-	return !a.beaten.IsZero() && time.Since(a.beaten) <= a.opts.PollInterval+pace.Silence
+// keepsLosing reports whether a rival has just beaten the call, which ends with err, to the key. One that
+// releases it within a round trip is never seen as its holder. The call may since have backed off for up
+// to a poll, but the store must not have gone silent.
+func (a *acquisition) keepsLosing(err error) bool {
+	_, silent := errors.AsType[unanswered](err)
+	justBeaten := !a.beaten.IsZero() && time.Since(a.beaten) <= a.opts.PollInterval+pace.Silence
+	return justBeaten && !silent
 }
 
 // see records a look at the key. A conflict alone is no evidence of a rival, because a blocked record

@@ -180,12 +180,18 @@ func (b *Backend) update(ctx context.Context, key string, decide func(context.Co
 // conflictPause is the first pause between writers that keep colliding: about one nearby round trip.
 const conflictPause = 2 * time.Millisecond
 
+// unanswered is the error of a context that has ended while the store was silent.
+type unanswered struct{ error }
+
+func (u unanswered) Unwrap() error { return u.error }
+
 // contend makes attempts until one meets no conflict: the second at once, and then with a growing pause.
 // It gives up if the conflicts go on although the record that it reads does not change.
 func (b *Backend) contend(ctx context.Context, key string, decide func(context.Context, Entry) error) error {
 	var last Entry
 	changedAt := time.Now()
 	for retry := 0; ctx.Err() == nil; retry++ {
+		sent := time.Now()
 		err := b.attempt(ctx, key, func(ctx context.Context, e Entry) error {
 			if e.Version != last.Version || e.Token != last.Token {
 				last = e
@@ -193,7 +199,10 @@ func (b *Backend) contend(ctx context.Context, key string, decide func(context.C
 			}
 			return decide(ctx, e)
 		})
+		interrupted := ctx.Err() != nil && errors.Is(err, ctx.Err())
 		switch {
+		case interrupted && time.Since(sent) > pace.Silence:
+			return unanswered{err}
 		case !errors.Is(err, ErrConflict):
 			return err
 		case time.Since(changedAt) > attemptTimeout:

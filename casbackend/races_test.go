@@ -54,7 +54,7 @@ func TestWaitThatMeetsOnlyConflicts(t *testing.T) {
 				<-ctx.Done()
 				return ctx.Err()
 			},
-			waits: []time.Duration{3 * time.Second},
+			waits: []time.Duration{1200 * time.Millisecond, 3 * time.Second},
 		},
 	} {
 		for _, wait := range c.waits {

@@ -12,9 +12,11 @@ import (
 // A pause must not cost the caller its call. A deadline says in advance how much time there is, but a
 // context that is canceled, such as that of an HTTP request, does not. So once a pause that nobody has
 // asked for has cost a call, the Backend remembers the key. Only Release then makes such pauses, after
-// the work is done, and it keeps them within the time that the lost call had.
+// the work is done, and it keeps them within the time that the lost call had. A process that
+// keeps being refused has asked for whole pauses, so its notice makes the Backend forget the key.
 
-// limitLifetime is how long a key's limit is remembered after its last pause was due.
+// limitLifetime is how long a key's limit is remembered after the lost call. That call may have been
+// canceled by chance, so it must not shorten the pauses for good.
 const limitLifetime = time.Hour
 
 // hasLeft reports whether the caller of a request has given up. A lock's own context does not count,
@@ -28,14 +30,12 @@ func hasLeft(ctx context.Context) bool {
 func (b *Backend) noteLostCall(key string, called time.Time) { b.limits.put(key, time.Since(called)) }
 
 // hiddenLimit returns how long the caller is assumed to wait, whatever its deadline. It returns false if
-// no pause has cost a call for the key, or this caller cannot give up.
+// no pause has recently cost a call for the key, or this caller cannot give up.
 func (b *Backend) hiddenLimit(ctx context.Context, key string) (limit time.Duration, ok bool) {
-	limit, ok = b.limits.get(key)
-	if !ok || backlog.Caller(ctx).Done() == nil {
+	if backlog.Caller(ctx).Done() == nil {
 		return 0, false
 	}
-	b.limits.put(key, limit) // keeps it for another lifetime
-	return limit, true
+	return b.limits.get(key)
 }
 
 // shareUntil returns how much of the time from began to a caller's deadline a pause may take. The rest

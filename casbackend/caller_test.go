@@ -217,3 +217,48 @@ func TestStrayCancellationKeepsThePauses(t *testing.T) {
 		}
 	})
 }
+
+// Later calls are too brief to show that their callers would wait longer than the one that hung up.
+func TestPausesResumeAfterAStrayCancellation(t *testing.T) {
+	run(t, func(f fixture) {
+		f.b.limits.lifetime = 2 * f.b.turnLength()
+		client, err := locker.New(f.b)
+		f.want(err, nil)
+		defer client.Close()
+		long := handler{work: f.b.turnLength(), limit: time.Hour, canceled: true}
+		stray := handler{limit: 20 * ms, canceled: true}
+		if !long.serve(f, client) || stray.serve(f, client) {
+			f.Fatal("the second call was not canceled in a pause")
+		}
+		brief := handler{work: 15 * ms, limit: time.Hour, canceled: true}
+		for end := time.Now().Add(3 * f.b.limits.lifetime); time.Now().Before(end); {
+			start := time.Now()
+			brief.serve(f, client)
+			if time.Since(start) >= defaultPollInterval {
+				return
+			}
+		}
+		f.Error("the process no longer pauses")
+	})
+}
+
+// Its tries are so rare that each notice belongs to a turn that has ended before the next try.
+func TestProcessThatKeepsBeingRefusedGetsWholePauses(t *testing.T) {
+	run(t, func(f fixture) {
+		client, err := locker.New(f.b)
+		f.want(err, nil)
+		defer client.Close()
+		f.b.noteLostCall("k", time.Now().Add(-100*ms))
+		earlier := f.acquire(f.b, "k")
+		f.rival.postNotice(f.Context(), "k", earlier.Token)
+		f.want(f.b.Release(f.Context(), earlier), nil)
+		time.Sleep(defaultPollInterval)
+
+		handler{work: f.b.turnLength(), limit: time.Hour, canceled: true}.serve(f, client)
+		start := time.Now()
+		handler{limit: time.Hour, canceled: true}.serve(f, client)
+		if paused := time.Since(start); paused != defaultPollInterval {
+			f.Errorf("the call paused for %v, want %v", paused, defaultPollInterval)
+		}
+	})
+}

@@ -50,9 +50,8 @@ func (b *Backend) noticeLifetime() time.Duration {
 	return pruneRetention
 }
 
-// hasWaiter reports whether another process has waited for a grant of the key during turn t. If the
-// store is slow or fails, the answer is no.
-func (b *Backend) hasWaiter(ctx context.Context, key string, t turn) bool {
+// readNotice returns the key's notice. If the store is slow or fails, there is none.
+func (b *Backend) readNotice(ctx context.Context, key string) notice {
 	limit := pace.Silence
 	if deadline, ok := ctx.Deadline(); ok {
 		limit = min(limit, time.Until(deadline)/3) // the caller has more to do
@@ -61,10 +60,17 @@ func (b *Backend) hasWaiter(ctx context.Context, key string, t turn) bool {
 	defer cancel()
 	e, err := b.get(ctx, noticeKey(key))
 	if err != nil {
-		return false
+		return notice{}
 	}
-	n := parseNotice(e)
-	duringTurn := n.behind >= t.firstToken
+	return parseNotice(e)
+}
+
+// isRecent reports whether the notice's process may still be trying, however rarely.
+func (n notice) isRecent() bool { return n.behind > 0 && n.age < retention }
+
+// showsWaiter reports whether another process has waited for a grant of the key during turn t.
+func (b *Backend) showsWaiter(n notice, t turn) bool {
+	duringTurn := n.behind > 0 && n.behind >= t.firstToken
 	return duringTurn && n.age < b.noticeLifetime()
 }
 

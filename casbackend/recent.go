@@ -35,6 +35,13 @@ func (r *recent[T]) put(key string, value T) {
 	r.current[key] = value
 }
 
+func (r *recent[T]) forget(key string) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	delete(r.current, key)
+	delete(r.previous, key)
+}
+
 func (r *recent[T]) expire() {
 	switch age := time.Since(r.started); {
 	case age >= 2*r.lifetime:

@@ -100,7 +100,9 @@ func (a *acquisition) giveWay(ctx context.Context) {
 		own, _ := ctx.Deadline()
 		queue := append([]time.Time{own}, backlog.Deadlines(ctx)...)
 		timeLeft := min(harmlessPause(queue, began, last.longestHold), a.timeToSpare(ctx))
-		if timeLeft > 0 && !last.left { // some work always runs until its context ends
+		// If the previous caller gave up too, the work probably runs until its context ends. This caller
+		// will then give up with or without a pause, so the pause is not to blame.
+		if timeLeft > 0 && !last.left {
 			a.atRisk = true
 		}
 		return timeLeft
@@ -147,7 +149,11 @@ func (b *Backend) releaseInTurn(ctx context.Context, lease locker.Lease) error {
 	owesPause := last.cutShort > 0
 	maySkipPause := b.isOver(last.turn) && last.hasGaps()
 	if owesPause || maySkipPause {
-		last.demanded = b.hasWaiter(ctx, lease.Key, last.turn)
+		n := b.readNotice(ctx, lease.Key)
+		last.demanded = b.showsWaiter(n, last.turn)
+		if n.isRecent() { // even from an earlier turn, it shows that this process is not alone
+			b.limits.forget(lease.Key)
+		}
 	}
 	// A Client starts its next Acquire while the Release is still running.
 	b.releases.put(lease.Key, last)

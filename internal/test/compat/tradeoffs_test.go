@@ -52,7 +52,26 @@ var tradeoffs = []tradeoff{
 	{
 		release5, `^outage/(redis|etcd)/long/last$`, successes, lateCalls,
 	},
+	{release3, behindDeadlines, successes, keptDeadlines},
+	{release5, behindDeadlines, successes, keptDeadlines},
+	{release3, singleTries, successes, unaskedPauses},
+	{release5, singleTries, successes, unaskedPauses},
+	{release3, rareTries, requests, notices},
+	{release4, rareTries, requests, notices},
 }
+
+const (
+	behindDeadlines = `^rival/handler/3x50ms,timeout=250ms,punctual/`
+	keptDeadlines   = "no pause outlasts a deadline of the holder's calls, so a try finds the key free less often; " +
+		"whole pauses made those calls late even if their process was alone"
+
+	singleTries   = `^rival/handler/.*canceled.*/single$`
+	unaskedPauses = "a single try leaves no trace, so the holder cannot tell that it is not alone; " +
+		"whole pauses cost a lone process calls in every turn"
+
+	rareTries = `^rival/handler/.*/rare$`
+	notices   = "a process that keeps being refused posts a notice, which for rare tries is one at almost every try"
+)
 
 const lateCalls = "a call that begins late in a long outage fails at once, even if the server is about to return; " +
 	"a caller that waited could not go on without its lock"

@@ -25,6 +25,8 @@ type caller struct {
 	try         bool
 	wait        time.Duration // 0 for no limit
 	timeout     time.Duration // of the call's context; 0 for none
+	canceled    bool          // the context has no deadline, and is canceled after timeout
+	punctual    bool          // a call that returns after its context has ended counts as failed
 	permits     int
 	noHeartbeat bool
 }
@@ -40,6 +42,8 @@ func (c caller) String() string {
 	add(c.try, "try")
 	add(c.wait > 0, "wait="+c.wait.String())
 	add(c.timeout > 0, "timeout="+c.timeout.String())
+	add(c.canceled, "canceled")
+	add(c.punctual, "punctual")
 	add(c.permits > 0, fmt.Sprint("permits=", c.permits))
 	add(c.noHeartbeat, "no-heartbeat")
 	return name
@@ -65,19 +69,32 @@ const retryDelay = 50 * ms
 // call rests, and then makes and counts one call.
 func (c caller) call(ctx context.Context, p *process, random *rand.Rand) {
 	time.Sleep(vary(random, c.rest, c.rest/2))
-	if c.timeout > 0 {
-		var cancel context.CancelFunc
-		ctx, cancel = context.WithTimeout(ctx, c.timeout)
-		defer cancel()
-	}
+	ctx, cancel := c.newContext(ctx)
+	defer cancel()
 	err := p.client.Do(ctx, key, func(ctx context.Context, _ *locker.Lock) error {
 		time.Sleep(vary(random, c.hold, c.hold/10))
 		return ctx.Err()
 	}, c.options()...)
+	if err == nil && c.punctual {
+		err = ctx.Err()
+	}
 	p.countCall(err)
 	if err != nil {
 		time.Sleep(retryDelay)
 	}
+}
+
+// newContext returns the context of one call.
+func (c caller) newContext(ctx context.Context) (context.Context, context.CancelFunc) {
+	switch {
+	case c.timeout == 0:
+		return ctx, func() {}
+	case c.canceled:
+		ctx, cancel := context.WithCancel(ctx)
+		time.AfterFunc(c.timeout, cancel)
+		return ctx, cancel
+	}
+	return context.WithTimeout(ctx, c.timeout)
 }
 
 func vary(random *rand.Rand, d, by time.Duration) time.Duration {

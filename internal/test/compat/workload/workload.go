@@ -67,7 +67,12 @@ type cell struct {
 // Run runs each workload as a subtest, and returns the counts by the workload's name.
 func Run(t *testing.T) map[string]Counts {
 	results := make(map[string]Counts)
-	for _, c := range slices.Concat(loneCells(), arrivalCells(), rivalCells(), distantCells(), permitCells(), jobCells()) {
+	cells := slices.Concat(
+		loneCells(), loneHandlerCells(), arrivalCells(),
+		rivalCells(), handlerRivalCells(), distantCells(),
+		permitCells(), jobCells(),
+	)
+	for _, c := range cells {
 		t.Run(c.name, func(t *testing.T) {
 			var p *process
 			faketime.Test(t, func(t *testing.T) { p = c.run(t) })
@@ -87,16 +92,21 @@ type process struct {
 }
 
 // start returns a process on the server that ends with the test.
-func start(t *testing.T, connect server, opts ...locker.Option) *process {
+func start(t *testing.T, s server, opts ...locker.Option) *process {
 	p := &process{counts: Counts{Outcomes: make(map[Outcome]int)}}
-	backend := connect(t, p)
+	p.connect(t, s, opts...)
+	return p
+}
+
+// connect gives the process a new Client and backend, as a restart would. It keeps the counts.
+func (p *process) connect(t *testing.T, s server, opts ...locker.Option) {
+	backend := s(t, p)
 	client, err := locker.New(backend, append(opts, locker.WithLogger(p.logger()))...)
 	if err != nil {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { _ = errors.Join(client.Close(), backend.Close()) })
 	p.client = client
-	return p
 }
 
 func (p *process) logger() *slog.Logger { return slog.New(slog.NewTextHandler(p, nil)) }

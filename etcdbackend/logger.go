@@ -16,9 +16,9 @@ import (
 
 // zapLogger forwards the client library's log to a slog.Logger instead of stderr.
 //
-// The library warns of every request that fails, even if the backend has canceled it, expects the
-// error or repeats it. The Client reports what puts a lock at risk, so those entries are for debugging.
-// Only an outage before opened is set remains a warning, because no Client exists yet.
+// The library warns of every failed request, even one that the backend has canceled or will repeat.
+// The Client already warns when a lock is at risk, so the library's entries are logged at the debug
+// level. There is one exception. Until opened is set, no Client exists, so an outage is a warning.
 func zapLogger(to *slog.Logger, opened *atomic.Bool) *zap.Logger {
 	return zap.New(&slogCore{to: to.With("component", "etcd client"), opened: opened})
 }

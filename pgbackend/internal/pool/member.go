@@ -215,7 +215,7 @@ func (s *Member) stalled() bool { return s.Delay() > stallTimeout }
 func (s *Member) maintain() bool {
 	s.pool.mu.Lock()
 	defer s.pool.mu.Unlock()
-	if s.reservations > 0 {
+	if s.reservations > 0 && slices.Contains(s.pool.revived, s.Session) {
 		s.pool.refreshLogin(backgroundLoginLifetime)
 	}
 	next := checkInterval

@@ -55,6 +55,41 @@ func TestObserverSeesLocalWaitAndHold(t *testing.T) {
 	})
 }
 
+func TestWaitEventsEncloseEveryWait(t *testing.T) {
+	bubble(t, func(t *testing.T) {
+		var events recorder
+		_, c := setup(t)
+		releaseAfter(t, acquire(t, c), 3*time.Second)
+		time.AfterFunc(time.Second, func() {
+			equal(t, "events during the wait", events.list(), []string{"wait k 0s"})
+		})
+		_, err := c.Acquire(t.Context(), "k", events.option(), locker.WithWaitEvents(), locker.WithWait(2*time.Second))
+		matches(t, err, locker.ErrHeld)
+		l := acquire(t, c, events.option(), locker.WithWaitEvents())
+		matches(t, l.Release(t.Context()), nil)
+		equal(t, "events", events.list(), []string{
+			"wait k 0s", "waitend k 0s", "acquire k 2s error",
+			"wait k 0s", "waitend k 0s", "acquire k 1s", "release k 0s",
+		})
+	})
+}
+
+func TestPanicAtEndOfWaitReleasesLock(t *testing.T) {
+	bubble(t, func(t *testing.T) {
+		_, c := setup(t)
+		observer := locker.WithObserver(func(_ context.Context, e locker.Event) {
+			if e.Kind == locker.EventWaitEnd {
+				panic("observer")
+			}
+		})
+		func() {
+			defer func() { equal(t, "panic", recover(), any("observer")) }()
+			acquire(t, c, observer, locker.WithWaitEvents())
+		}()
+		acquire(t, c, locker.WithNoWait())
+	})
+}
+
 func releaseAfter(t *testing.T, l *locker.Lock, d time.Duration) {
 	time.AfterFunc(d, func() { matches(t, l.Release(t.Context()), nil) })
 }

@@ -28,8 +28,14 @@
 // session's idle timeout covers the TTL of each of its locks, so the holder's deadline comes before
 // the expiry. A release names its token, so repeating it cannot free a later grant. A token is
 // issued while the lock is held, from a source that all sessions share, so it exceeds those of
-// earlier holders. This assumes one primary, and that nothing else ends the session. After a loss
-// of data, tokens rely on the sequence, and on the server's clock having passed the last one.
+// earlier holders. This assumes one primary, and that nothing else ends the session.
+//
+// Issuing a token does not wait for the disk, so a crash can lose the sequence's latest values. A session
+// that finds no other issuing tokens therefore first commits a jump: to the server's clock in
+// microseconds, and by at least 1,000 tokens. The clock is past every lost token if it is not set back,
+// and if at most 62,500 tokens are issued a second. A sequence that is ahead of the clock jumps by
+// 100,000 tokens instead, so a crash must lose fewer than that. After a restore, each new session moves
+// the sequence up to the clock. Without the sequence, a token is a transaction ID, and is flushed first.
 //
 // # Tokens
 //

@@ -41,9 +41,16 @@
 // majority. Any two majorities share a server, so two leases cannot be valid at once. A majority
 // must also accept the grant's token, and the shared server accepts only one above its last. A
 // server that may have lost its votes abstains for [RedlockOptions.Quarantine], which outlasts
-// every TTL, and then accepts only tokens above the time at which that ended. This assumes
-// independent servers that evict no keys, clocks that do not jump forward and that differ by less
-// than the quarantine, and that [RedlockOptions.Durable] is set only if every write is synced.
+// every TTL, and then accepts only tokens above the time at which that ended.
+//
+// One write needs no vote. After a majority has renewed a lease, the holder copies it to the servers
+// that replied without it. Such a repair ends no later than the majority's votes, so it cannot outlast
+// the lease. A server refuses it if it is late, if the request has been released or broken there, if
+// the key is held, or during a quarantine. It never lowers the server's token.
+//
+// Redlock assumes independent servers that evict no keys, clocks that do not jump forward and that
+// differ by less than the quarantine, and that [RedlockOptions.Durable] is set only if every write is
+// synced.
 //
 // [Redis reference]: https://github.com/locker/locker/blob/main/docs/redis.md
 package redisbackend

@@ -22,8 +22,9 @@ type releaseResult struct {
 	answer   error         // written without the Lock's mutex, so read it only after released is closed
 }
 
-// Release gives up the lock. It uses only the values of ctx, so it works after ctx is canceled.
-// [WithReleaseTimeout] limits how long it takes.
+// Release gives up the lock. It works after ctx is canceled, and [WithReleaseTimeout] limits how long
+// it takes. The end of ctx cuts short only the pause that a polling backend, such as a SQL table, may
+// make for other processes' waiters.
 //
 // Release returns nil if the server has freed the lock, and an error matching ErrLost if the lock was
 // lost earlier. After any other error the outcome is unknown: the lock is no longer renewed, and

@@ -88,7 +88,7 @@ func TestDocument(t *testing.T) {
 <!-- Generated from the help texts in internal/command by make update. -->
 
 [Operating](operating.md) covers installation, signals and schedulers. [Jobs](jobs.md) has recipes for
-periods, recovery and checkpoints.
+periods, recovery and checkpoints. Every command also takes --help, --url and --verbose.
 `
 	for _, name := range []string{"", " run", " acquire", " release", " show", " break", " checkpoint", " status", " reset", " check", " bench", " completion"} {
 		var help string
@@ -97,6 +97,10 @@ periods, recovery and checkpoints.
 				t.Errorf("help%s is wider than 80 columns: %s", name, line)
 			}
 			help += line + "\n"
+		}
+		if name != "" { // the first section has the options that all commands share
+			help, _, _ = strings.Cut(help, "   --help, -h\n")
+			help = strings.TrimSuffix(help, "\nOPTIONS:\n")
 		}
 		want += fmt.Sprintf("\n## locker%s\n\n```text\n%s```\n", name, help)
 	}

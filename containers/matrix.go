@@ -36,8 +36,8 @@ CI runs the suite on Redis 7.0, etcd 3.7 and PostgreSQL 15, and on these servers
 | kube-apiserver | 1.37 | one server |
 | versitygw (S3) | 1.8 | one server |
 
-No hosted service has been tested, and neither have Dragonfly, TiDB, CockroachDB, Galera or network
-file systems. The code compiles for macOS and Windows but has not been run there.
+No hosted service has been tested, and neither have Dragonfly, TiDB, CockroachDB or network file systems.
+Galera is not in the matrix, but has [been tried](sql.md#set-up-and-permissions).
 `
 
 // topology is an arrangement of servers, and the tests that cover it.
@@ -54,6 +54,8 @@ var (
 
 func (v version) topologies() []topology {
 	switch {
+	case v.refused && v.server == "postgres": // table locks do not check the version
+		return []topology{{"advisory locks are refused; table locks are untested", []string{"TestRefused/" + v.name()}}}
 	case v.refused:
 		return []topology{{"none: refused as too old", []string{"TestRefused/" + v.name()}}}
 	case v.alone:

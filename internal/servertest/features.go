@@ -4,7 +4,6 @@ import (
 	"errors"
 	"os"
 	"regexp"
-	"slices"
 	"strings"
 	"testing"
 
@@ -14,27 +13,42 @@ import (
 // notInCell matches the markup of a link, and a remark in parentheses.
 var notInCell = regexp.MustCompile(`[\[\]]| ?\([^)]*\)`)
 
-// WantFeatures checks a backend against its row in the table of features. Page is the path of
-// docs/backends.md.
+// WantFeatures checks a backend against its rows in the tables of docs/backends.md, whose path is page.
+// A row that names a setting, after "with" or "without", need not be in every table.
 func WantFeatures(t *testing.T, page, row string, l locker.Locker) {
 	t.Helper()
 	text, err := os.ReadFile(page)
 	Must(t, err)
-	cells := func(name string) []string {
-		for line := range strings.Lines(notInCell.ReplaceAllString(string(text), "")) {
-			if strings.HasPrefix(line, "| "+name+" |") {
-				return strings.Split(line, " | ")
+	documented := documentedCells(string(text), row)
+	if len(documented) == 0 {
+		t.Fatalf("%s has no row %q", page, row)
+	}
+	isVariant := strings.Contains(row, " with")
+	for column, actual := range features(t, l) {
+		cell, listed := documented[column]
+		noSuchFault := cell == "n/a" && actual == "yes"
+		if cell != actual && !noSuchFault && (listed || !isVariant) {
+			t.Errorf("%s: %q of %q should be %q", page, column, row, actual)
+		}
+	}
+}
+
+// documentedCells returns the cells of a row in all tables, by the name of their column.
+func documentedCells(page, row string) map[string]string {
+	byColumn := map[string]string{}
+	var columns []string
+	for line := range strings.Lines(notInCell.ReplaceAllString(page, "")) {
+		cells := strings.Split(strings.Trim(line, "| \n"), " | ")
+		switch cells[0] {
+		case "Backend":
+			columns = cells
+		case row:
+			for i, cell := range cells {
+				byColumn[columns[i]] = cell
 			}
 		}
-		t.Fatalf("%s has no row %q", page, name)
-		return nil
 	}
-	columns, documented := cells("Backend"), cells(row)
-	for column, actual := range features(t, l) {
-		if i := slices.Index(columns, column); i < 0 || documented[i] != actual {
-			t.Errorf("%s: %s of %q should be %q", page, column, row, actual)
-		}
-	}
+	return byColumn
 }
 
 // features returns the true cells by the name of their column.
@@ -50,18 +64,28 @@ func features(t *testing.T, l locker.Locker) map[string]string {
 	}
 	caps := l.Capabilities()
 	word := map[bool]string{true: "yes", false: "no"}
+	tokensSurvive := map[locker.Fencing]string{
+		locker.FencingVolatile: "nothing",
+		locker.FencingRestart:  "a clean restart",
+		locker.FencingCrash:    "a crash",
+		locker.FencingFailover: "a crash or failover",
+	}
 	return map[string]string{
-		"Shared":      word[caps.Shared],
-		"Handover":    word[transfers],
-		"Jobs":        word[keepsRecords],
-		"SaveTx":      word[savesInTx],
-		"List":        word[lists],
-		"Labels":      word[caps.Labels],
-		"Review":      word[reviews],
-		"Fair":        word[caps.Fair],
-		"Notifies":    word[caps.Notifies],
-		"ReportsLoss": word[caps.ReportsLoss],
-		"EarlyFree":   caps.EarlyFree.String(),
-		"Fencing":     caps.Fencing.String(),
+		"Lock survives a lost connection": word[caps.EarlyFree&locker.EarlyFreeDisconnect == 0],
+		"Lock survives a restart":         word[caps.EarlyFree&locker.EarlyFreeRestart == 0],
+		"Lock survives a failover":        word[caps.EarlyFree&locker.EarlyFreeFailover == 0],
+		"Tokens survive":                  tokensSurvive[caps.Fencing],
+
+		"Shared locks":                   word[caps.Shared],
+		"Handover":                       word[transfers],
+		"Jobs":                           word[keepsRecords],
+		"Checkpoint in your transaction": word[savesInTx],
+		"List of held keys":              word[lists],
+		"Holder's label":                 word[caps.Labels],
+		"Review of settings":             word[reviews],
+
+		"Waiters are served in order":      word[caps.Fair],
+		"A release wakes a waiter":         word[caps.Notifies],
+		"A holder notices `Break` at once": word[caps.ReportsLoss],
 	}
 }

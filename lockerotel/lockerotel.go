@@ -15,7 +15,8 @@
 //
 // The last two have the attribute locker.operation, so that an alert can leave out leaders and standbys.
 //
-// Times are in seconds. Every metric has the attribute locker.backend. The durations also have
+// Times are in seconds. Every metric has the attribute locker.backend, and locker.key if you set
+// [Options.MetricKey]. The durations also have
 // locker.outcome (ok, held, unavailable, lost, closed, canceled, timeout or error) and, after a loss,
 // locker.reason. Count losses with locker.hold.duration and the outcome "lost". A wait that is
 // canceled has the outcome "canceled", and one that times out behind a holder has "held".

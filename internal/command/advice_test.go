@@ -202,10 +202,12 @@ func TestConnectionErrorIsOneSentence(t *testing.T) {
 	listener, err := new(net.ListenConfig).Listen(t.Context(), "tcp", "127.0.0.1:0")
 	servertest.Must(t, err)
 	servertest.Must(t, listener.Close())
-	s := run(t, "/unused", "run", "--url", "postgres+table://app@"+listener.Addr().String()+"/app", "--key", "k", "true")
-	s.ends(exitUnavailable, "connection refused")
-	if said := s.output(); strings.ContainsAny(said, ";?") || strings.Count(said, "refused") != 1 {
-		t.Errorf("got %q", said)
+	for _, scheme := range []string{"postgres+table", "postgres", "mysql"} {
+		s := run(t, "/unused", "run", "--url", scheme+"://app@"+listener.Addr().String()+"/app", "--key", "k", "true")
+		s.ends(exitUnavailable, "connection refused")
+		if said := s.output(); strings.ContainsAny(said, ";?") || strings.Count(said, "refused") != 1 {
+			t.Errorf("got %q", said)
+		}
 	}
 }
 

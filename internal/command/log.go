@@ -52,7 +52,7 @@ func (h warningHandler) Handle(_ context.Context, record slog.Record) error {
 			report = warn
 			fallthrough
 		default:
-			details = append(details, attr.String())
+			details = append(details, oneLine(attr.String()))
 		}
 	}
 	if len(details) > 0 {

@@ -10,6 +10,7 @@ import (
 	"fmt"
 	"log/slog"
 	"math"
+	"slices"
 	"strings"
 	"sync"
 	"time"
@@ -361,7 +362,8 @@ type DialError struct{ Err error }
 // Error puts a connection failure on one line, without the user and database.
 func (e DialError) Error() string {
 	if connect, ok := errors.AsType[*pgconn.ConnectError](e.Err); ok {
-		return "cannot connect: " + strings.Join(strings.Fields(connect.Unwrap().Error()), " ")
+		attempts := slices.Compact(strings.Split(connect.Unwrap().Error(), "\n")) // with and without TLS, they can fail alike
+		return "cannot connect: " + strings.Join(attempts, "; ")
 	}
 	return e.Err.Error()
 }

@@ -9,7 +9,7 @@ import (
 	"github.com/locker/locker/internal/backend"
 )
 
-var errWithdrawn = errors.New("the request was already released or withdrawn; use a new ID")
+var errWithdrawn = errors.New("the request was already released, withdrawn, transferred or revoked; use a new ID")
 
 // RefusesFor implements [locker.Refuser].
 func (b *Backend) RefusesFor(l locker.Locker) bool { return l == b }
@@ -33,6 +33,7 @@ func (b *Backend) Acquire(ctx context.Context, req locker.Request) (lease locker
 			return err
 		}
 		b.subs.granted(ctx, req.ID)
+		b.granted.keep(req.ID, g.Until)
 		lease = locker.Lease{
 			Key: req.Key, ID: req.ID, Holder: req.Holder, Token: g.Token, TTL: g.TTL,
 			Start: g.start(), State: &leaseState{owner: b},
@@ -83,6 +84,8 @@ func (b *Backend) submit(ctx context.Context, req locker.Request) (s *state, err
 		case b.finished.Has(req.ID):
 			return errWithdrawn
 		case t.heldBy(req.ID):
+		case b.granted.has(req.ID):
+			return errWithdrawn
 		case t.admits(e) && len(t.Queue) == 0:
 			return t.grant(ctx, e)
 		case req.NoWait:

@@ -27,6 +27,7 @@ type Backend struct {
 	sweeper  sweeper
 	gate     *backend.Gate
 	finished backend.Finished // in memory, because only its own process can deliver a request late
+	granted  unexpired
 	close    func() error
 }
 

@@ -41,7 +41,10 @@ func (b *Backend) release(ctx context.Context, lease locker.Lease) error {
 		if !held && !t.dequeue(lease.ID) && !b.finished.Has(lease.ID) {
 			return locker.ErrLost
 		}
-		t.onCommit = func() { b.finished.Add(lease.ID) }
+		t.onCommit = func() {
+			b.finished.Add(lease.ID)
+			b.granted.forget(lease.ID)
+		}
 		return nil
 	})
 }

@@ -7,6 +7,22 @@ import (
 	"time"
 )
 
+func TestRequestIsNotGrantedAgainAfterAnotherProcessTookOver(t *testing.T) {
+	dir := lockFolder(t)
+	sender, receiver := open(t, dir), open(t, dir)
+	req := request("job")
+	lease, err := receiver.Transfer(t.Context(), acquire(t, sender, req), request("job"))
+	if err != nil {
+		t.Fatal(err)
+	}
+	if err := receiver.Release(t.Context(), lease); err != nil {
+		t.Fatal(err)
+	}
+	if again, err := sender.Acquire(t.Context(), req); err == nil {
+		t.Errorf("a late copy of the request got token %d", again.Token)
+	}
+}
+
 func TestRepeatedTransferDoesNotShortenTheLease(t *testing.T) {
 	b := open(t, lockFolder(t))
 	from, to := acquire(t, b, request("job")), request("job")

@@ -88,7 +88,8 @@ import (
 // the driver reports a network timeout.
 //
 // A broken connection means that the outcome is unknown. It is ErrLost only if the server confirms,
-// on another connection if necessary, that the lease has ended.
+// on another connection if necessary, that the lease has ended. A server that refuses a write, because
+// it is busy, read-only or full, confirms nothing. Neither does a conflict with another write.
 //
 // An error SHOULD match [ErrUnavailable] if the server is unreachable or temporarily unable to
 // serve. A wait that ends during such an outage SHOULD match ErrUnavailable and not ErrHeld. Client
@@ -113,7 +114,8 @@ type Locker interface {
 	//
 	// Acquire is idempotent by req.ID: a retried request MUST NOT be granted or queued twice. A
 	// request that reaches the server after its own release or withdrawal (see Release) MUST NOT be
-	// granted or queued.
+	// granted or queued. It fails instead. A request whose lease has expired may fail too, or be
+	// granted a new lease.
 	//
 	// A waiter that loses its place in the queue, because its session ended or the server lost its
 	// data, MUST return an error or queue again. It MUST NOT be granted the lock through the place

@@ -121,7 +121,8 @@ type Transferer interface {
 	// the new lease.
 	//
 	// Afterwards an Extend or Release of from, even one that is already in flight, MUST NOT affect the
-	// new lease. The caller need not release from.
+	// new lease. That Extend returns ErrLost, and that Release returns nil or ErrLost. The caller need not
+	// release from. Its request is finished: a late copy of its Acquire MUST NOT be granted again.
 	Transfer(ctx context.Context, from Lease, to Request) (Lease, error)
 }
 

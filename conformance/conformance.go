@@ -19,11 +19,11 @@
 //
 // If a basic property fails, such as valid tokens, the suite reports only that and stops.
 //
-// A failed check runs again, at most twice, if the wall clock was set during it, or if the failure
-// is one of liveness and the machine stalled. The result shows every attempt. Set the environment
-// variable CI=true to relax the liveness limits on a busy machine. Because go test hides the output
-// of passing tests, Run also appends repeated checks to the file that the environment variable
-// LOCKER_CONFORMANCE_REPEATS names, if it is set.
+// A failed check runs again, at most twice, if the wall clock was set during it, or if a stall of the
+// machine explains every failure. A repeat does at least as much as the attempt that failed, and the
+// result shows every attempt. Set the environment variable CI=true to relax the liveness limits on a
+// busy machine. Because go test hides the output of passing tests, Run also appends repeated checks
+// to the file that the environment variable LOCKER_CONFORMANCE_REPEATS names, if it is set.
 package conformance
 
 import (

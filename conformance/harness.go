@@ -50,7 +50,7 @@ type Harness struct {
 	// Artifacts is an existing directory in which a failed check may write a file, such as a diagram
 	// of a history. The default is the system's temporary directory.
 	Artifacts string
-	// Soak is how long to watch unrenewed leases and an unused key, to find a server that shortens a
+	// Soak is how long to let leases, waiters and unused keys age, to find a server that shortens a
 	// TTL or drops old records by itself. It should exceed the longest TTL in use, and the time after
 	// which the server removes an unused key. By default they are watched for as long as the concurrent
 	// checks run, and at least 15 s.
@@ -83,6 +83,10 @@ type Server struct {
 	Wipe    func(context.Context) error // kills it and starts it with no data
 	Kill    func(context.Context) error // kills it and leaves it down
 	Start   func(context.Context) error // starts it with its data after Kill
+
+	// RefuseWrites makes the running server reply to writes with an error, as it does when it is busy,
+	// read-only or full. It must keep its data. AcceptWrites undoes that.
+	RefuseWrites, AcceptWrites func(context.Context) error
 }
 
 // Cluster controls a group of servers that share one set of locks and tolerate failed members.

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"net"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/locker/locker"
@@ -28,7 +29,24 @@ const (
 	outlivesItsContext remoteBug = "the context is ignored"
 	hidesItsContext    remoteBug = "the context's error is hidden"
 	clientSetsExpiry   remoteBug = "the expiry comes from the client's clock"
+	findsOwnWrite      remoteBug = "a renewal takes the write of an earlier call for its own"
+	findsOwnWriteLater remoteBug = "the renewal after a repeat takes an earlier write for its own"
+	conflictIsLoss     remoteBug = "a write of another client is reported as a loss"
+	forgetsTransferred remoteBug = "a transferred request is granted again"
+	takesFromSuccessor remoteBug = "a transfer does not compare the owner"
+	refusalIsLoss      remoteBug = "a refused write is reported as a loss"
+	refusalIsHeld      remoteBug = "a refused write is reported as a held key"
+	refusalIsDone      remoteBug = "a refused write is reported as a success"
 )
+
+// remoteServer is the state that the clients of one server share.
+type remoteServer struct {
+	refuses atomic.Bool // all writes
+	granted sync.Map    // set of IDs, for forgetsTransferred
+	waits   sync.Map    // by key, when a waiter last wrote its record
+}
+
+var errRefusedWrite = errors.New("the server is read-only")
 
 // remote reaches a memory backend over one in-memory connection for each request.
 type remote struct {
@@ -40,6 +58,8 @@ type remote struct {
 
 	first     sync.Map // by ID, the first request that Transfer has brought to the server
 	withdrawn sync.Map // set of IDs, for withdrawsLocally
+	failed    sync.Map // by ID, how many calls have followed one that was canceled
+	server    *remoteServer
 }
 
 func (r *remote) has(method string, bug remoteBug) bool { return r.method == method && r.bug == bug }
@@ -81,7 +101,16 @@ func (r *remote) call(ctx context.Context, method string, step func(context.Cont
 	if r.has(method, outlivesItsContext) && ctx.Err() == nil {
 		ctx = context.WithoutCancel(ctx)
 	}
+	if r.server.refuses.Load() {
+		step = func(context.Context) error { return errRefusedWrite }
+	}
 	switch err := r.roundTrip(ctx, step); {
+	case errors.Is(err, errRefusedWrite) && r.has(method, refusalIsLoss):
+		return locker.ErrLost
+	case errors.Is(err, errRefusedWrite) && r.has(method, refusalIsHeld):
+		return locker.ErrHeld
+	case errors.Is(err, errRefusedWrite) && r.has(method, refusalIsDone):
+		return nil
 	case known(err):
 		return err
 	case ctx.Err() != nil && r.has(method, hidesItsContext):
@@ -120,7 +149,14 @@ func (r *remote) lease(
 }
 
 func (r *remote) Acquire(ctx context.Context, req locker.Request) (locker.Lease, error) {
-	return r.lease(ctx, "Acquire", req.TTL, func(ctx context.Context, keep time.Duration) (locker.Lease, error) {
+	if !req.NoWait {
+		return r.wait(ctx, req)
+	}
+	lease, err := r.lease(ctx, "Acquire", req.TTL, func(ctx context.Context, keep time.Duration) (locker.Lease, error) {
+		req := req
+		if _, again := r.server.granted.LoadOrStore(req.ID, true); again && r.bug == forgetsTransferred {
+			req.ID = "again"
+		}
 		lease, err := r.Backend.Acquire(ctx, req)
 		if err != nil {
 			return lease, err
@@ -128,6 +164,34 @@ func (r *remote) Acquire(ctx context.Context, req locker.Request) (locker.Lease,
 		lease.TTL = keep
 		return r.Backend.Extend(ctx, lease) // restarts the timer of a repeat too
 	})
+	if err != nil && ctx.Err() != nil {
+		r.failed.Store(req.ID, 0)
+	}
+	return lease, err
+}
+
+// wait polls for the key.
+func (r *remote) wait(ctx context.Context, req locker.Request) (locker.Lease, error) {
+	req.NoWait = true
+	for {
+		r.server.waits.Store(req.Key, time.Now())
+		if lease, err := r.Acquire(ctx, req); !errors.Is(err, locker.ErrHeld) {
+			return lease, err
+		}
+		if !sometimes(ctx, 5*time.Millisecond, 10*time.Millisecond) {
+			return locker.Lease{}, errors.Join(ctx.Err(), locker.ErrHeld)
+		}
+	}
+}
+
+// findsEarlierWrite reports whether a planted bug makes this renewal succeed without a write.
+func (r *remote) findsEarlierWrite(method, id string) bool {
+	calls, failed := r.failed.Load(id)
+	if !failed {
+		return false
+	}
+	r.failed.Store(id, calls.(int)+1)
+	return r.has(method, findsOwnWrite) && calls == 0 || r.has(method, findsOwnWriteLater) && calls == 1
 }
 
 func (r *remote) Extend(ctx context.Context, lease locker.Lease) (locker.Lease, error) {
@@ -135,10 +199,22 @@ func (r *remote) Extend(ctx context.Context, lease locker.Lease) (locker.Lease, 
 }
 
 func (r *remote) extend(ctx context.Context, method string, lease locker.Lease) (locker.Lease, error) {
-	return r.lease(ctx, method, lease.TTL, func(ctx context.Context, keep time.Duration) (locker.Lease, error) {
-		lease.TTL = keep
-		return r.Backend.Extend(ctx, lease)
+	start := time.Now()
+	renewed, err := r.lease(ctx, method, lease.TTL, func(ctx context.Context, keep time.Duration) (locker.Lease, error) {
+		stored := lease
+		if r.findsEarlierWrite(method, lease.ID) {
+			return stored, nil
+		}
+		stored.TTL = keep
+		return r.Backend.Extend(ctx, stored)
 	})
+	if err != nil && ctx.Err() != nil {
+		r.failed.Store(lease.ID, 0)
+	} else if err == nil && renewed.ID == "" { // see refusalIsDone
+		renewed = lease
+		renewed.Start = start
+	}
+	return renewed, err
 }
 
 func (r *remote) BatchLimit(locker.Locker) int { return 10 }
@@ -153,7 +229,11 @@ func (r *remote) ExtendBatch(ctx context.Context, leases []locker.Lease) []locke
 
 func (r *remote) Release(ctx context.Context, lease locker.Lease) error {
 	r.withdrawn.Store(lease.ID, true)
+	sent := time.Now()
 	return r.call(ctx, "Release", func(ctx context.Context) error {
+		if at, ok := r.server.waits.Load(lease.Key); ok && r.has("Release", conflictIsLoss) && at.(time.Time).After(sent) {
+			return locker.ErrLost
+		}
 		if held, _ := r.Inspect(ctx, lease.Key); r.bug == withdrawsLocally && held.ID != lease.ID {
 			return nil
 		}
@@ -174,8 +254,13 @@ func (r *remote) TransfersFor(t locker.Transferer) bool { return t == r }
 
 // Transfer reads and then writes, so that it has a second step to disturb.
 func (r *remote) Transfer(ctx context.Context, from locker.Lease, to locker.Request) (locker.Lease, error) {
+	var expiry time.Time // stands for the version that was read
 	err := r.roundTrip(ctx, func(ctx context.Context) error {
 		held, _ := r.Inspect(ctx, from.Key)
+		if r.bug == takesFromSuccessor && held.Token > from.Token {
+			from.ID, from.Token = held.ID, held.Token
+		}
+		expiry = time.Now().Add(held.Remaining)
 		if _, withdrawn := r.withdrawn.Load(to.ID); withdrawn || held.ID != from.ID && held.ID != to.ID {
 			return locker.ErrLost
 		}
@@ -185,6 +270,10 @@ func (r *remote) Transfer(ctx context.Context, from locker.Lease, to locker.Requ
 		return locker.Lease{}, err
 	}
 	lease, err := r.lease(ctx, "Transfer", to.TTL, func(ctx context.Context, keep time.Duration) (locker.Lease, error) {
+		held, _ := r.Inspect(ctx, from.Key)
+		if r.has("Transfer", conflictIsLoss) && held.ID == from.ID && time.Now().Add(held.Remaining).After(expiry) {
+			return locker.Lease{}, locker.ErrLost
+		}
 		return r.transfer(ctx, from, to, keep)
 	})
 	lease.Holder = to.Holder
@@ -214,11 +303,15 @@ func (r *remote) transfer(ctx context.Context, from locker.Lease, to locker.Requ
 }
 
 func remoteHarness(method string, bug remoteBug, margin time.Duration) Harness {
-	store := membackend.NewStore()
+	store, server := membackend.NewStore(), new(remoteServer)
 	return Harness{
 		TTL: time.Second,
+		Server: Server{
+			RefuseWrites: func(context.Context) error { server.refuses.Store(true); return nil },
+			AcceptWrites: func(context.Context) error { server.refuses.Store(false); return nil },
+		},
 		Open: func(_ context.Context, net *Network) (locker.Locker, error) {
-			return &remote{Backend: store.Locker(), net: net, margin: margin, method: method, bug: bug}, nil
+			return &remote{Backend: store.Locker(), net: net, margin: margin, method: method, bug: bug, server: server}, nil
 		},
 		Expire: func(_ context.Context, lease locker.Lease) error {
 			store.Expire(lease.Key)

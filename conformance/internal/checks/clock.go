@@ -1,57 +1,16 @@
 package checks
 
 import (
-	"context"
-	"fmt"
 	"slices"
-	"strings"
 	"time"
 
 	"github.com/locker/locker"
 )
 
-// maxTries limits how often a check runs when the machine disturbs it.
-const maxTries = 3
-
-// run runs one check. It repeats a failed check only if it has measured a disturbance that explains
-// the failure, and the result then includes every attempt.
-func (s *suite) run(ctx context.Context, r check) Result {
-	var before string
-	for try := 1; ; try++ {
-		stop := s.watchMachine()
-		result := s.once(ctx, r)
-		if s.onlyWarns(r) && result.Outcome == Failed && !result.Class.Safety() {
-			warning, _, _ := strings.Cut(result.firstMessage, "\n")
-			result.Outcome, result.Class, result.timing = Passed, 0, false
-			result.Warning = strings.TrimSuffix(warning, ":")
-		}
-		excuse := s.excuse(result, stop())
-		result.Seen, result.Retries = before+result.Seen+excuse, try-1
-		if excuse == "" || try == maxTries || ctx.Err() != nil {
-			return result
-		}
-		before += fmt.Sprintf("attempt %d failed: %s\n%s", try, result.firstFailure, excuse)
-	}
-}
-
 // hiccup is what happened to the machine during a check.
 type hiccup struct {
 	clockSet time.Duration // the sum of the wall clock's steps
 	stall    time.Duration // the longest delay of a timer
-}
-
-// excuse describes the hiccup if it could have caused a failure. Many servers use the wall
-// clock, so setting it can expire locks early and make tokens go backwards. A stall explains only
-// lateness, never a safety violation.
-func (s *suite) excuse(r Result, d hiccup) string {
-	const suffix = " during the check, which may be the cause\n"
-	switch {
-	case r.Outcome == Failed && d.clockSet > 0:
-		return fmt.Sprint("the machine's wall clock was set by ", d.clockSet, suffix)
-	case r.timing && d.stall > min(s.slack/2, s.TTL/10):
-		return fmt.Sprint("the machine stalled for ", d.stall.Round(time.Millisecond), suffix)
-	}
-	return ""
 }
 
 // watchMachine measures disturbances until stop is called.

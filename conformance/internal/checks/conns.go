@@ -26,7 +26,9 @@ func (t *trial) admit() (done func(), _ error) {
 	done = func() { t.conns.open.Add(-1) }
 	if t.conns.open.Add(1) > int64(t.MaxConns) && !t.check.runsThroughout() {
 		done()
-		t.crowded.Store(true)
+		if t.ctx.Err() == nil && !t.failed() {
+			t.crowded.Store(true)
+		}
 		t.cancel(errCrowded)
 		return nil, errCrowded
 	}
@@ -44,7 +46,7 @@ func (s *suite) once(ctx context.Context, r check) Result {
 		t := s.newTrial(r)
 		result = s.runTrial(ctx, t)
 		mode.Unlock()
-		if !t.crowded.Load() {
+		if !t.crowded.Load() || result.Class.Safety() {
 			return result
 		}
 	}

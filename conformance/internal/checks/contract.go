@@ -205,7 +205,7 @@ func oneReleaseFrees(t *trial) {
 	l, _ := t.open()
 	observer, _ := t.open()
 	key := t.key("")
-	for i, end := 0, time.Now().Add(4*t.TTL); i < 100 && time.Now().Before(end); i++ {
+	for i, end := 0, time.Now().Add(4*t.TTL); i < 100 && t.hasTime(end); i++ {
 		t.release(l, t.acquire(l, key, ttl(t.long)))
 		t.mustBeFree(observer, key)
 	}

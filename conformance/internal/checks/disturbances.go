@@ -11,28 +11,32 @@ import (
 
 // disturbance is what happens to a call that is paused before one of its requests.
 type disturbance struct {
-	name        string
-	ttl         func(*cell) time.Duration // nil for leases that outlast the check
-	disconnects bool                      // it ends the client's connections
-	apply       func(*cell)
+	name  string
+	ttl   func(*cell) time.Duration // nil for leases that outlast the check
+	only  func(leaseOp) bool        // nil if it applies to every operation
+	apply func(*cell)
 
-	// onlyOthers leaves out the calls on the client's own lease, to which the interleaved-* checks apply
-	// the disturbance in more variants.
-	onlyOthers bool
+	disconnects bool // it ends the client's connections
+	failsCall   bool // the call may return an error, and is then repeated
+	delaysReply bool // a Start that is read after the reply is too late
+	endsClaim   bool // the client is left without a valid lease
 }
 
 // disturbances lists what each of the [leaseOps] meets at each of its requests. Those that wait for a
 // lease to expire come first, so that the others can run meanwhile.
 var disturbances = []disturbance{
-	{name: "a lost reply", apply: (*cell).loseReply, ttl: (*cell).ttlBeyondDelay, disconnects: true},
-	{name: "a slow reply", apply: (*cell).delayReply, ttl: (*cell).briefIfReturned},
-	{name: "a rival after the expiry", apply: (*cell).outwait, ttl: (*cell).brief, onlyOthers: true},
+	{name: "a lost reply", apply: (*cell).loseReply, ttl: (*cell).ttlBeyondDelay, disconnects: true, failsCall: true, delaysReply: true},
+	{name: "a slow reply", apply: (*cell).delayReply, ttl: (*cell).briefIfReturned, delaysReply: true},
+	// The interleaved-* checks apply this one to the client's own lease, in more variants.
+	{name: "a rival after the expiry", apply: (*cell).outwait, ttl: (*cell).brief, only: leaseOp.concernsAnother, endsClaim: true},
 	{name: "a copy that arrives after a repeat", apply: (*cell).delayCopy, ttl: (*cell).briefIfRevised},
-	{name: "a lost request", apply: (*cell).loseRequest, disconnects: true},
-	{name: "an error in place of the reply", apply: (*cell).replaceReply, disconnects: true},
-	{name: "a cancellation and a repeat", apply: (*cell).cancelAndRepeat},
-	{name: "a withdrawal", apply: (*cell).withdrawInFlight},
+	{name: "a lost request", apply: (*cell).loseRequest, disconnects: true, failsCall: true},
+	{name: "an error in place of the reply", apply: (*cell).replaceReply, disconnects: true, failsCall: true},
+	{name: "a cancellation and a repeat", apply: (*cell).cancelAndRepeat, failsCall: true},
+	{name: "a withdrawal", apply: (*cell).withdrawInFlight, endsClaim: true},
 	{name: "a rival", apply: (*cell).compete},
+	{name: "a renewal", apply: (*cell).renewMeanwhile, only: leaseOp.mayOverlapRenewal},
+	{name: "a waiter", apply: (*cell).waitMeanwhile, only: leaseOp.findsLease},
 }
 
 func (c *cell) brief() time.Duration { return c.t.TTL }
@@ -65,21 +69,19 @@ func (c *cell) briefIfRevised() time.Duration {
 func (c *cell) holdReply() {
 	c.deliver()
 	if c.op.returnsLease() {
-		c.t.pass(c.t.TTL/4 + c.t.overstay())
+		c.age()
 	}
 }
 
 func (c *cell) delayReply() {
 	c.holdReply()
 	c.verify(c.resume())
-	c.outlast(c.client, c.observer)
 }
 
 func (c *cell) loseReply() {
 	c.holdReply()
 	c.disconnect(c.client, c.net)
 	c.verify(c.resume())
-	c.outlast(c.client, c.observer)
 }
 
 func (c *cell) loseRequest() {
@@ -154,6 +156,48 @@ func (c *cell) compete() {
 	_ = c.resume() // the ledger reports a second holder
 }
 
+// renewMeanwhile renews the lease that the call concerns. That changes its record, but not its owner.
+func (c *cell) renewMeanwhile() {
+	owner := c.holder
+	if !c.op.concernsAnother() {
+		owner = c.client
+		c.net.Overtake()
+	}
+	c.ahead(func() {
+		_, err := owner.Extend(c.t.ctx, c.lease)
+		c.note("%s's Extend returns %v", owner.name, err)
+	})
+	c.verifyUnaffected("renewed")
+}
+
+// waitMeanwhile lets the rival wait for the key, and give up.
+func (c *cell) waitMeanwhile() {
+	c.ahead(func() {
+		ctx, cancel := c.t.timeout(2*c.t.rtt + c.t.slack/5)
+		defer cancel()
+		req := c.t.request(c.key, sameLabel)
+		c.note("the rival waits for the key")
+		if err := c.acquire(ctx, c.rival, req); err != nil {
+			c.withdraw(c.rival, req.ID, err)
+		}
+		c.release(c.rival)
+	})
+	c.verifyUnaffected("waited for")
+}
+
+// verifyUnaffected resumes a call on a lease that has kept its owner.
+func (c *cell) verifyUnaffected(event string) {
+	c.net.Heal()
+	err := c.await(c.pending)
+	if errors.Is(err, locker.ErrLost) && c.leasesLast() {
+		c.failf(Liveness, "%s returned %v, although the lease was only %s meanwhile: after a conflict, read again",
+			c.op.name, err, event)
+	} else if !known(err) {
+		err = c.repeat()
+	}
+	c.verify(err)
+}
+
 // outwait lets the rival take the key once it has expired.
 func (c *cell) outwait() {
 	c.take(c.rival)
@@ -205,14 +249,14 @@ func (c *cell) ahead(f func()) {
 // revise changes the settings of a Transfer, as a second Attach with other options does.
 func (c *cell) revise() {
 	if c.op.effect == movesLease {
-		c.req.TTL = c.t.long
+		c.req.TTL = c.revisedTTL
 		c.req.Holder = "latest"
 	}
 }
 
 // awaitShortening waits until the key would be free if the delayed request had set its brief TTL.
 func (c *cell) awaitShortening() {
-	if c.ttl < c.t.long {
+	if c.ttl < c.revisedTTL {
 		c.t.pass(c.ttl + c.t.overstay() + c.t.slack/5)
 	}
 }

@@ -39,7 +39,8 @@ func (t *trial) disturb(op leaseOp) {
 	}
 	deadline := time.Now().Add(t.watchdog() / 2)
 	first := r.newWorker()
-	steps := first.countSteps()
+	steps, err := first.countSteps()
+	_ = t.supported(err)
 	first.cancelBeforehand()
 	cells := len(disturbances) * steps
 	var next, disturbed atomic.Int64
@@ -50,7 +51,7 @@ func (t *trial) disturb(op leaseOp) {
 		}
 		for i := int(next.Add(1)) - 1; i < cells && !t.failed(); i = int(next.Add(1)) - 1 {
 			d, n := disturbances[i/steps], i%steps+1
-			if time.Now().After(deadline) {
+			if !t.hasTime(deadline) {
 				t.Skipf("not exercised in full: out of time at %s", d.name)
 			}
 			if w.run(d, n) {
@@ -72,6 +73,12 @@ type row struct {
 	t               *trial
 	op              leaseOp
 	rival, observer contender
+}
+
+// meets reports whether the disturbance applies to the operation.
+func (r *row) meets(d disturbance) bool {
+	losesLease := d.disconnects && r.t.freesOnDisconnect() && r.op.mustSucceedAgain()
+	return !losesLease && (d.only == nil || d.only(r.op))
 }
 
 // worker runs cells one after another with the same clients, because opening one can be costly.
@@ -97,11 +104,14 @@ type cell struct {
 	op      leaseOp
 	ttl     time.Duration // of the first call, and of the lease that it finds
 	pending pendingCall   // the first call
+
+	revisedTTL  time.Duration // of a repeated Transfer
+	repeatsLate bool          // time passes before the call is repeated
 }
 
 // newCell prepares a call. A nil ttl gives it leases that outlast the check.
 func (w *worker) newCell(with string, ttl func(*cell) time.Duration) *cell {
-	c := &cell{op: w.op, ttl: w.t.long, execution: &execution{
+	c := &cell{op: w.op, ttl: w.t.long, revisedTTL: w.t.long, execution: &execution{
 		ledger: w.t.ledger(w.op.name + ", with " + with), plan: experiment{scenario: scenario{call: w.op.call}},
 		client: w.client, net: w.net, holder: w.holder, rival: w.rival, observer: w.observer,
 	}}
@@ -117,16 +127,19 @@ func (w *worker) newCell(with string, ttl func(*cell) time.Duration) *cell {
 	return c
 }
 
-// countSteps returns how many requests an undisturbed call sends.
-func (w *worker) countSteps() int {
+// countSteps returns how many requests an undisturbed call sends, and the call's error.
+func (w *worker) countSteps() (int, error) {
 	c := w.newCell("no disturbance", nil)
 	defer c.finish()
 	c.settle()
 	before := c.net.Stats().Requests
-	err := w.t.supported(c.await(c.start()))
+	err := c.await(c.start())
+	if errors.Is(err, errors.ErrUnsupported) {
+		return 0, err
+	}
 	steps := int(c.net.Stats().Requests - before)
 	c.verify(err)
-	return min(steps, maxSteps)
+	return min(steps, maxSteps), err
 }
 
 // cancelBeforehand is the one disturbance that precedes every request.
@@ -142,22 +155,28 @@ func (w *worker) cancelBeforehand() {
 
 // run applies d at request n of a call, and reports whether the call got that far.
 func (w *worker) run(d disturbance, n int) (paused bool) {
-	losesLease := d.disconnects && w.t.freesOnDisconnect() && w.op.mustSucceedAgain()
-	runsElsewhere := d.onlyOthers && !w.op.concernsAnother()
-	if losesLease || runsElsewhere {
+	if !w.meets(d) {
 		return false
 	}
 	c := w.newCell(fmt.Sprintf("%s at request %d", d.name, n), d.ttl)
-	c.pending = c.startHeld()
-	paused = c.advance(c.pending, n)
-	if paused {
-		c.note("request %d meets %s", n, d.name)
-		d.apply(c)
-	} else {
-		_ = c.resume() // the ledger has any lease
+	paused = c.disturb(d, n)
+	if paused && d.delaysReply {
+		c.outlast(c.client, c.observer)
 	}
 	c.finish()
 	return paused
+}
+
+// disturb makes the call, applies d at its request n, and reports whether the call got that far.
+func (c *cell) disturb(d disturbance, n int) (paused bool) {
+	c.pending = c.startHeld()
+	if !c.advance(c.pending, n) {
+		_ = c.resume() // the ledger has any lease
+		return false
+	}
+	c.note("request %d meets %s", n, d.name)
+	d.apply(c)
+	return true
 }
 
 // resume lets the call go on, and repeats it if its outcome is unknown.
@@ -173,6 +192,9 @@ func (c *cell) resume() error {
 // repeat makes the call again until its outcome is known. After a reset, each pooled connection may fail
 // once. A call that need not succeed may go on failing, so it gets only a few tries.
 func (c *cell) repeat() (err error) {
+	if c.repeatsLate {
+		c.age()
+	}
 	tries := 0
 	poll(c.t.freed(), func() bool {
 		tries++

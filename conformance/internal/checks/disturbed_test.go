@@ -35,6 +35,22 @@ var plantedRemoteBugs = []struct {
 	{"Release", reportsErrorAsLoss, "disturbed-release", "want nil"},
 	{"Release", reportsErrorAsDone, "disturbed-cleanup", "returned nil"},
 	{"Break", checksThenWrites, "disturbed-break", "two holders"},
+	{"Extend", findsOwnWrite, "disturbed-then-renewed", "and a later renewal"},
+	{"Extend", findsOwnWriteLater, "disturbed-then-renewed", "the client renews its lease"},
+	{"ExtendBatch", findsOwnWrite, "disturbed-then-renewed", "ExtendBatch, with"},
+	{"ExtendBatch", findsOwnWriteLater, "disturbed-then-renewed", "ExtendBatch, with"},
+	{"Transfer", conflictIsLoss, "disturbed-transfer", "was only renewed"},
+	{"Release", conflictIsLoss, "disturbed-release", "was only waited for"},
+	{"Transfer", takesFromSuccessor, "transfer-expiry", "[exclusion]"},
+	{"Acquire", forgetsTransferred, "transfer-late-acquire", "remember from.ID"},
+	{"Acquire", refusalIsHeld, "server-refuses-writes", "Acquire of a free key"},
+	{"Extend", refusalIsLoss, "server-refuses-writes", "only refused writes"},
+	{"ExtendBatch", refusalIsLoss, "server-refuses-writes", "only refused writes"},
+	{"Release", refusalIsLoss, "server-refuses-writes", "only refused writes"},
+	{"Transfer", refusalIsLoss, "server-refuses-writes", "only refused writes"},
+	{"Break", refusalIsLoss, "server-refuses-writes", "only refused writes"},
+	{"Extend", refusalIsDone, "server-refuses-writes", "two holders"},
+	{"Release", refusalIsDone, "server-refuses-writes", "returned nil"},
 }
 
 // margins are those of a server with an exact clock, and of one that counts whole seconds.

@@ -129,7 +129,7 @@ func beliefWindows(t *trial) {
 	for i := range contenders {
 		client, _ := t.client()
 		t.spawn(func() {
-			for n := 0; n < operations && (n == 0 || time.Now().Before(end)); n++ {
+			for n := 0; n < operations && (n == 0 || t.hasTime(end)); n++ {
 				r := resources[rand.N(len(resources))]
 				lock, err := client.Acquire(t.ctx, r.key)
 				if err != nil {

@@ -73,7 +73,7 @@ func tokensIncrease(t *trial) {
 	seen := &tokens{t: t, key: key}
 	brief := max(t.TTL/20, t.caps.MinTTL, locker.MinTTL)
 	end := time.Now().Add(4 * t.TTL) // a slow server gets fewer grants
-	for i := 0; i < grants && (i < 4 || time.Now().Before(end)); i++ {
+	for i := 0; i < grants && (i < 4 || t.hasTime(end)); i++ {
 		l := lockers[i%len(lockers)]
 		if i%(grants/losses) != 0 && i != 2 {
 			lease := t.acquire(l, key, ttl(t.long))

@@ -39,6 +39,8 @@ type Harness struct {
 // Server mirrors conformance.Server.
 type Server struct {
 	Pause, Resume, Crash, Restart, Wipe, Kill, Start func(context.Context) error
+
+	RefuseWrites, AcceptWrites func(context.Context) error
 }
 
 // Cluster mirrors conformance.Cluster.

@@ -52,7 +52,7 @@ func nothingPilesUp(t *trial) {
 	calls()
 	goroutines, open := goroutineCount(t.id), net.Stats().Open
 	rounds := 0
-	for ; rounds < many && time.Since(held.Start) < min(t.long, t.watchdog())*2/3; rounds++ {
+	for end := held.Start.Add(min(t.long, t.watchdog()) * 2 / 3); rounds < many && t.hasTime(end); rounds++ {
 		calls()
 	}
 	if !poll(20*t.slack, func() bool { return goroutineCount(t.id) < goroutines+few && net.Stats().Open < open+few }) {

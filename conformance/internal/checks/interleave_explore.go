@@ -52,7 +52,7 @@ func (t *trial) explore(experiments []experiment) {
 // until a call returns before it reaches the request. The error says what was left out.
 func (ex *explorer) sweep(x experiment) error {
 	for n, misses := 1, 0; !ex.t.failed(); {
-		if time.Now().After(ex.deadline) {
+		if !ex.t.hasTime(ex.deadline) {
 			return fmt.Errorf("%v: out of time at request %d", x, n)
 		}
 		switch paused, err := ex.execute(x, n); {

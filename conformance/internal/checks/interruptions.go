@@ -105,7 +105,7 @@ func errorsAreNotAnswers(t *trial) {
 			c, paused := interruptedCalls[i], true
 			for n := 1; n <= maxRequests && paused; n++ {
 				for _, how := range c.interruptions() {
-					if time.Now().After(deadline) {
+					if !t.hasTime(deadline) {
 						t.Skipf("not exercised in full: out of time at %s", c.name)
 					}
 					if t.failed() || c.holds && how != cancellation && t.caps.EarlyFree&locker.EarlyFreeDisconnect != 0 {

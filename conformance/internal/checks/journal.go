@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
 	"slices"
 	"sync"
 	"time"
@@ -29,6 +30,8 @@ type journal struct {
 type keyRecord struct {
 	entries []entry
 	pending map[*entry]bool
+	live    liveRequests
+	refused bool // the last Acquire has returned ErrHeld
 
 	// Only grants that were still valid when Acquire returned them count.
 	holders     map[string]holder // by ID: the last writer or the readers, until released or revoked
@@ -47,6 +50,7 @@ type holder struct {
 	lease  locker.Lease
 	client int
 	shared bool
+	since  time.Time // when the call returned
 }
 
 // record returns the history of key. The caller holds j.mu.
@@ -55,7 +59,7 @@ func (j *journal) record(key string) *keyRecord {
 		j.keys = make(map[string]*keyRecord)
 	}
 	if j.keys[key] == nil {
-		j.keys[key] = &keyRecord{pending: make(map[*entry]bool), holders: make(map[string]holder)}
+		j.keys[key] = &keyRecord{pending: make(map[*entry]bool), live: make(liveRequests), holders: make(map[string]holder)}
 	}
 	return j.keys[key]
 }
@@ -91,15 +95,22 @@ func (j *journal) end(e *entry, key, id string, lease locker.Lease, err error) {
 	k := j.record(key)
 	delete(k.pending, e)
 	k.add(*e)
+	k.live.update(e, id)
+	if e.what == methodAcquire {
+		k.refused = e.refused()
+	}
 	switch {
 	case err == nil && e.what == methodAcquire:
-		if previous := k.granted(holder{lease, e.client, e.shared}, e.at); k.violation != 0 {
+		if previous := k.granted(holder{lease, e.client, e.shared, e.at}, e.at); k.violation != 0 {
 			j.violations = append(j.violations, violation{key, k.violation, previous, e.client})
 		}
 	case err == nil && e.what == methodTransfer:
-		k.holders[id], k.writerID, k.last = holder{lease: lease, client: e.client}, id, e.client
+		j.judgeKept(key, e)
+		k.holders[id], k.writerID, k.last = holder{lease: lease, client: e.client, since: e.at}, id, e.client
 	case err == nil && e.what == methodExtend:
-		if h, ok := k.holders[id]; ok && lease.Start.After(h.lease.Start) {
+		if h, ok := k.holders[id]; !ok {
+			j.judgeKept(key, e)
+		} else if lease.Start.After(h.lease.Start) {
 			h.lease = lease
 			k.holders[id] = h
 		}
@@ -107,6 +118,29 @@ func (j *journal) end(e *entry, key, id string, lease locker.Lease, err error) {
 		k.violation = 0
 	case err != nil && !errors.Is(err, locker.ErrLost):
 		j.disturb(e.client) // A driver may close the connection of an interrupted call.
+	}
+}
+
+// judgeKept compares the lease from a Transfer or an Extend with those that others had before the call.
+// The caller holds j.mu.
+func (j *journal) judgeKept(key string, e *entry) {
+	k := j.record(key)
+	k.violation = 0
+	for id, h := range k.holders {
+		mayShare := h.shared && e.what == methodExtend // a Lease does not say whether it is a reader
+		bothValid := early(h.lease, e.at) > 0 && early(e.lease, e.at) > 0
+		if id != e.lease.ID && !mayShare && bothValid && !h.since.After(e.called) {
+			k.violation = Exclusion
+			k.keepProof()
+			j.violations = append(j.violations, violation{key, Exclusion, h.client, e.client})
+		}
+	}
+}
+
+// keepProof saves the timeline if the last violation is the worst so far.
+func (k *keyRecord) keepProof() {
+	if k.violation > k.worst {
+		k.worst, k.proof = k.violation, slices.Clone(k.entries)
 	}
 }
 
@@ -135,9 +169,7 @@ func (k *keyRecord) granted(next holder, now time.Time) (previous int) {
 		}
 		delete(k.holders, id)
 	}
-	if k.violation > k.worst {
-		k.worst, k.proof = k.violation, slices.Clone(k.entries)
-	}
+	k.keepProof()
 	k.holders[lease.ID], k.last = next, next.client
 	if next.shared {
 		k.readerToken = max(k.readerToken, lease.Token)
@@ -176,10 +208,13 @@ func (j *journal) fault(client int, what string) {
 
 // classify returns the class of an unexpected grant of key. Without proof of a safety violation it
 // is Liveness: the previous lease ran out because its holder, or the check, was late.
-func (j *journal) classify(key string) Class {
+func (j *journal) classify(key string) Class { return max(Liveness, j.proven(key)) }
+
+// proven returns what the last lease on key has violated, or 0.
+func (j *journal) proven(key string) Class {
 	j.mu.Lock()
 	defer j.mu.Unlock()
-	return max(Liveness, j.record(key).violation)
+	return j.record(key).violation
 }
 
 // worstKey returns the key with the worst proven violation and its class, or else Liveness.
@@ -193,6 +228,13 @@ func (j *journal) worstKey() (key string, class Class) {
 		}
 	}
 	return key, class
+}
+
+// allKeys returns the keys that the check has used.
+func (j *journal) allKeys() []string {
+	j.mu.Lock()
+	defer j.mu.Unlock()
+	return slices.Collect(maps.Keys(j.keys))
 }
 
 // allViolations returns the proven violations.

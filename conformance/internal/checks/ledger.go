@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"maps"
+	"slices"
 	"strings"
 	"sync"
 	"time"
@@ -66,6 +67,10 @@ func (l *ledger) note(format string, args ...any) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	event := fmt.Sprintf("  %7.3fs  %s", time.Since(l.began).Seconds(), fmt.Sprintf(format, args...))
+	const head, most = 10, 60 // a lease that ages has many renewals
+	if len(l.timeline) == most {
+		l.timeline = slices.Replace(l.timeline, head, head+2, "  ...")
+	}
 	l.timeline = append(l.timeline, event)
 }
 
@@ -254,8 +259,10 @@ func (l *ledger) try(c contender) error {
 
 // take tries until c has a long lease. It reports false if the key is still unavailable when an
 // abandoned lease and an abandoned waiter should both have expired.
-func (l *ledger) take(c contender) bool {
-	deadline := time.Now().Add(2*l.t.freed() + l.t.caps.Fallback)
+func (l *ledger) take(c contender) bool { return l.takeWithin(c, 2*l.t.freed()+l.t.caps.Fallback) }
+
+func (l *ledger) takeWithin(c contender, d time.Duration) bool {
+	deadline := time.Now().Add(d)
 	for {
 		late := time.Now().After(deadline) // read first, because a slow call may return an outdated result
 		if l.try(c) == nil {

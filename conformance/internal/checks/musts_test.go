@@ -77,6 +77,7 @@ var musts = map[string][]must{
 		{"MUST apply", string(repeatKeepsLabel), "disturbed-transfer"},
 		{"MUST apply", string(repeatKeepsLost), "transfer-expiry"},
 		{"MUST NOT shorten the lease", string(lateCopyShortens), "disturbed-transfer"},
+		{"MUST NOT be granted again", string(forgetsTransferred), "transfer-late-acquire"},
 		{"MUST NOT affect the new lease", string(releasesByToken), "transfer-faults"},
 	},
 	"record.go": {
@@ -165,8 +166,11 @@ func plantedPairs(t *testing.T) map[string][]string {
 	for _, p := range plantedRemoteBugs {
 		bugs[p.check] = append(bugs[p.check], string(p.bug))
 	}
-	table := readFile(t, "../../storetest/storetest_test.go")
-	for _, row := range regexp.MustCompile(`(?s)"([a-z-]+)": +\{\s*"(.*?)",?\s*\}`).FindAllStringSubmatch(table, -1) {
+	for _, p := range plantedAgingBugs {
+		bugs[p.check] = append(bugs[p.check], string(p.bug))
+	}
+	source := readFile(t, "../../storetest/storetest_test.go")
+	for _, row := range regexp.MustCompile(`(?s)"([a-z-]+)": +\{\s*"(.*?)",?\s*\}`).FindAllStringSubmatch(source, -1) {
 		bugs["storetest/"+row[1]] = regexp.MustCompile(`",\s*"`).Split(row[2], -1)
 	}
 	return bugs

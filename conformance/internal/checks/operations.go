@@ -14,6 +14,7 @@ type leaseOp struct {
 	check   string // the check in which it meets the disturbances
 	effect  effect
 	offered func(locker.Locker) bool // nil if every Locker has the method
+	batches bool                     // it calls ExtendBatch
 	call    func(context.Context, *execution) error
 }
 
@@ -32,7 +33,7 @@ const (
 var leaseOps = []leaseOp{
 	{name: "Acquire", check: "disturbed-acquire", effect: grantsLease, call: callAcquire},
 	{name: "Extend", check: "disturbed-extend", effect: renewsLease, call: extendOf(heldLease).call},
-	{name: "ExtendBatch", check: "disturbed-batch", effect: renewsLease, call: callExtendBatch, offered: offersBatches},
+	{name: "ExtendBatch", check: "disturbed-batch", effect: renewsLease, call: callExtendBatch, offered: offersBatches, batches: true},
 	{name: "Release", check: "disturbed-release", effect: endsLease, call: releaseOf(heldLease).call},
 	{name: "Release by ID", check: "disturbed-cleanup", effect: endsLease, call: cleanupOf(heldLease).call},
 	{name: "Transfer", check: "disturbed-transfer", effect: movesLease, call: callTransfer, offered: offersTransfer},
@@ -47,6 +48,11 @@ func (op leaseOp) returnsLease() bool { return op.effect != endsLease && op.effe
 func (op leaseOp) concernsAnother() bool {
 	return op.effect == movesLease || op.effect == revokesLease
 }
+
+func (op leaseOp) findsLease() bool { return op.effect != grantsLease }
+
+// mayOverlapRenewal reports whether callers may renew the lease during the operation.
+func (op leaseOp) mayOverlapRenewal() bool { return op.effect == renewsLease || op.concernsAnother() }
 
 // mustSucceedAgain reports whether a repeat returns nil while the lease is valid. A failed Acquire may
 // have withdrawn its request, and a repeated Break finds the lease gone.

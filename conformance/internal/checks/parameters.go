@@ -2,7 +2,6 @@ package checks
 
 import (
 	"fmt"
-	"slices"
 	"strings"
 	"time"
 
@@ -12,7 +11,7 @@ import (
 // defaultTTL is the TTL of a locker.Client with no options.
 const defaultTTL = 15 * time.Second
 
-// parameterChecks use the labels and TTLs of production, which the other checks avoid.
+// parameterChecks use the labels and IDs of production, which the other checks avoid.
 var parameterChecks = []check{{
 	name:   "identical-labels",
 	clause: "A grant belongs to its request ID. Contenders with the same Holder exclude each other.",
@@ -21,13 +20,6 @@ var parameterChecks = []check{{
 	name:   "similar-ids",
 	clause: "Request IDs that differ in any byte are different owners, and every valid ID works.",
 	run:    similarIDs,
-}, {
-	name: "long-leases",
-	clause: "Nobody else gets the key before Start + TTL, even if the TTL is long and the holder is " +
-		"partitioned. The tokens of an unused key keep increasing.",
-	background: true,
-	soaks:      true,
-	run:        longLeases,
 }}
 
 func identicalLabels(t *trial) {
@@ -92,81 +84,4 @@ func similarIDs(t *trial) {
 		l.confirm(first)
 		l.release(first)
 	}
-}
-
-// longLeases holds leases without renewing them while the other checks run, and for at least the
-// default TTL and Harness.Soak.
-func longLeases(t *trial) {
-	holder, observer := t.contender("the holder"), t.contender("the observer")
-	least := max(defaultTTL, t.Soak)
-	deadline := time.Now().Add(t.watchdog()*4/5 + t.Soak)
-
-	// These keys are left alone until the end, in case the server drops only idle records.
-	longest := min(max(10*time.Minute, 2*t.Soak), locker.MaxTTL)
-	idle := t.longLease(holder, longest)
-	if _, granted := idle.claim(holder); !granted {
-		longest = t.longest
-		idle = t.longLease(holder, longest)
-	}
-	unused := t.longLease(holder, defaultTTL)
-	unused.release(holder)
-
-	var ledgers []*ledger
-	for _, d := range slices.Compact([]time.Duration{defaultTTL, t.long, longest}) {
-		ledgers = append(ledgers, t.newAndExtended(holder, d)...)
-	}
-	// A driver's keepalives can hide that the server has granted a shorter TTL than the lease has.
-	remote, net := t.open()
-	partitioned := contender{remote, "the partitioned holder"}
-	silent := t.newAndExtended(partitioned, longest)
-	ledgers = append(ledgers, silent...)
-	net.Cut()
-
-	began := time.Now()
-	var watched time.Duration // the greatest age at which a lease was seen held
-	for done := false; !done && !t.failed(); {
-		if age := time.Since(began); age < least {
-			t.pass(min(time.Second, least-age))
-		} else {
-			t.wait(t.check.othersDone, time.Second)
-		}
-		done = time.Since(began) >= least && t.wait(t.check.othersDone, 0) || time.Now().After(deadline)
-		for _, l := range ledgers {
-			if l.claimed() && l.probe(observer) {
-				watched = time.Since(began)
-			}
-		}
-	}
-	net.Heal()
-	for _, l := range silent {
-		l.release(partitioned) // here, because a cleanup would not repeat it on a new connection
-	}
-	idle.probe(observer)
-	unused.mustBeFree(observer, "its holder released it") // the ledger compares the tokens
-	if watched == 0 {
-		t.Skipf("not exercised: no lease of %v or longer was seen held", defaultTTL)
-	}
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	t.findings.watched = watched
-}
-
-// longLease gives the holder a lease of d on a new key until the check ends, unless the backend
-// refuses that TTL.
-func (t *trial) longLease(holder contender, d time.Duration) *ledger {
-	l := t.ledger(fmt.Sprintf("A lease of %v", d))
-	t.cleanup(func() { l.release(holder) })
-	req := l.request(d)
-	if err := l.acquire(t.ctx, holder, req); err != nil {
-		t.Logf("a TTL of %v was not checked: %v", d, err)
-		l.withdraw(holder, req.ID, err)
-	}
-	return l
-}
-
-// newAndExtended calls longLease twice, and extends one of the leases.
-func (t *trial) newAndExtended(holder contender, d time.Duration) []*ledger {
-	extended := t.longLease(holder, d)
-	extended.confirm(holder)
-	return []*ledger{t.longLease(holder, d), extended}
 }

@@ -25,7 +25,7 @@ var readerChecks = []check{{
 }, {
 	name: "readers-expiry",
 	clause: "Each reader holds the key for its own TTL. Other readers neither shorten its lease nor " +
-		"keep it alive.",
+		"keep it alive. An expired lease leaves nothing behind for a successor of the other kind.",
 	needs: needShared,
 	long:  true,
 	run:   readersExpiry,
@@ -122,7 +122,7 @@ func readersRelease(t *trial) {
 }
 
 func readersExpiry(t *trial) {
-	t.scenarios(longReaderStays, longReaderLeaves, deadReader, renewedReaders)
+	t.scenarios(longReaderStays, longReaderLeaves, deadReader, renewedReaders, readerAfterWriter, readerBehindWriter, writerAfterReaders)
 }
 
 // longReaderStays lets short readers come and expire around a long one.
@@ -172,6 +172,53 @@ func renewedReaders(t *trial, key string) {
 		t.mustBeHeld(first.l, key)
 	}
 	t.leave(reader{clients[1], leases[0]}, reader{clients[1], leases[1]})
+}
+
+// readerAfterWriter lets a reader be the first to find that a writer has expired.
+func readerAfterWriter(t *trial, key string) {
+	clients := t.lockers(2)
+	expired := t.acquire(clients[0], key)
+	t.pass(time.Until(t.freeAt(expired)))
+	lease, _ := t.freeWithin(clients[1], key, time.Now(), t.soon(), asReader, ttl(t.long))
+	t.succeedsWriter(reader{clients[1], lease}, clients[0], expired)
+}
+
+// readerBehindWriter lets a reader wait until a writer expires.
+func readerBehindWriter(t *trial, key string) {
+	clients := t.lockers(2)
+	expired := t.acquire(clients[0], key)
+	ctx, cancel := t.timeout(time.Until(t.freeAt(expired)) + t.caps.Fallback + t.slack)
+	defer cancel()
+	lease, err := clients[1].Acquire(ctx, t.request(key, asReader, ttl(t.long)))
+	if err != nil {
+		t.Fatalf(Liveness, "a reader waited in vain for %q, whose writer has expired: %v", key, err)
+	}
+	t.succeedsWriter(reader{clients[1], lease}, clients[0], expired)
+}
+
+// succeedsWriter verifies a reader that has followed an expired writer of l.
+func (t *trial) succeedsWriter(first reader, l locker.Locker, expired locker.Lease) {
+	t.mustBeHeld(l, expired.Key)
+	if _, err := l.Extend(t.ctx, expired); !errors.Is(err, locker.ErrLost) {
+		t.Fatalf(ifSucceeded(err, Exclusion), "Extend of an expired writer returned %v while a reader held %q, want ErrLost",
+			err, expired.Key)
+	}
+	second := t.read(l, expired.Key)
+	_ = l.Release(t.ctx, expired) // only its effect matters
+	t.stillRead(l, first, second)
+	t.leave(first, second)
+	t.withdrawn(l, expired.Key)
+}
+
+// writerAfterReaders lets a writer be the first to find that a reader has expired.
+func writerAfterReaders(t *trial, key string) {
+	clients := t.lockers(2)
+	expired := t.read(clients[0], key, ttl(t.TTL))
+	t.pass(time.Until(t.freeAt(expired.lease)))
+	writer, _ := t.freeWithin(clients[1], key, time.Now(), t.soon(), ttl(t.long))
+	t.refusesReaders(clients[0], key, "a writer has followed an expired reader")
+	t.ended(expired, "has expired")
+	t.undisturbed(clients[1], writer)
 }
 
 // readersPartition cuts off a reader whose lease is new, renewed, or granted after a wait. Its

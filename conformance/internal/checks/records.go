@@ -262,7 +262,7 @@ func recordAtomic(t *trial) {
 		stores[i] = t.records(key)
 	}
 	end := time.Now().Add(2 * t.TTL)
-	for round := 0; round < rounds && (round == 0 || time.Now().Before(end)); round++ {
+	for round := 0; round < rounds && (round == 0 || t.hasTime(end)); round++ {
 		// Each client claims with its own token and writes. The highest token always succeeds.
 		top := newRecord(key, clients, 1, fmt.Sprint(clients))
 		t.parallel(clients, func(i int) {

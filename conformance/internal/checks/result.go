@@ -36,6 +36,7 @@ type Result struct {
 	firstFailure string // with its source lines
 	firstMessage string
 	timing       bool // the check failed in a way that a stalled machine can cause
+	effort       effort
 }
 
 // String formats the result for a test log.

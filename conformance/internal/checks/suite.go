@@ -34,6 +34,8 @@ type check struct {
 
 	background bool            // mostly idle: takes no place, and runs alongside the concurrent checks
 	othersDone <-chan struct{} // set for a background check; closed when those have finished
+
+	earlier effort // set for a repeat: the most that an attempt before it has done
 }
 
 // advice is a group of checks that a safe backend can fail.
@@ -61,6 +63,7 @@ type need uint
 const (
 	needExpire need = 1 << iota
 	needPause
+	needRefuseWrites
 	needCrash
 	needRestart
 	needWipe
@@ -85,6 +88,7 @@ func (h Harness) missing(needs need) []string {
 	}{
 		{needExpire, "Expire", h.Expire == nil},
 		{needPause, "Server.Pause and Server.Resume", h.Server.Pause == nil || h.Server.Resume == nil},
+		{needRefuseWrites, "Server.RefuseWrites and Server.AcceptWrites", h.Server.RefuseWrites == nil || h.Server.AcceptWrites == nil},
 		{needCrash, "Server.Crash", h.Server.Crash == nil},
 		{needRestart, "Server.Restart", h.Server.Restart == nil},
 		{needWipe, "Server.Wipe", h.Server.Wipe == nil},
@@ -277,12 +281,10 @@ func (s *suite) runTrial(ctx context.Context, t *trial) Result {
 		defer close(done)
 		defer t.clean(cancel)
 		defer t.recovered()
+		defer t.lookForStuckKey()
 		r.run(t)
 	}()
-	limit := s.watchdog()
-	if r.soaks {
-		limit += s.Soak
-	}
+	limit := t.timeLimit()
 	if !t.wait(done, limit) {
 		t.Errorf(Liveness, "watchdog: still running after %v\n%s", limit, goroutinesOf(t.id))
 		t.heal()
@@ -296,6 +298,15 @@ func (s *suite) runTrial(ctx context.Context, t *trial) Result {
 		t.commonErrorf(Hygiene, "goroutines are left after Close", "\n%s", left)
 	}
 	return t.result()
+}
+
+// timeLimit is the watchdog of this trial. A repeat may have more to do than fits in the usual time.
+func (t *trial) timeLimit() time.Duration {
+	limit := t.watchdog() + t.check.earlier.took
+	if t.check.soaks {
+		limit += t.Soak + t.freed() + t.caps.Fallback // in the end, a waiter must get its key
+	}
+	return limit
 }
 
 var errWatchdog = errors.New("conformance: the check timed out")

@@ -28,6 +28,10 @@ var transferChecks = []check{{
 	name:   "transfer-faults",
 	clause: "A transfer whose reply was lost can be repeated. A delayed call of the former holder changes nothing.",
 	run:    transferFaults,
+}, {
+	name:   "transfer-late-acquire",
+	clause: "A request whose lease has been transferred is finished. A late copy of it is not granted again.",
+	run:    transferredRequest,
 }}
 
 // transferer opens a Locker that can transfer leases, or skips the check.
@@ -63,7 +67,8 @@ func (t *trial) transfer(l locker.Locker, from locker.Lease, to locker.Request) 
 // refusesTransfer verifies that a lease cannot be transferred.
 func (t *trial) refusesTransfer(l locker.Locker, from locker.Lease, why string) {
 	if _, err := t.tryTransfer(l, from, t.request(from.Key, ttl(t.long))); !errors.Is(err, locker.ErrLost) {
-		t.Errorf(ifSucceeded(err, Hygiene), "Transfer of a lease that %s returned %v, want ErrLost", why, err)
+		t.Errorf(ifSucceeded(err, max(Hygiene, t.journal.proven(from.Key))),
+			"Transfer of a lease on %q that %s returned %v, want ErrLost", from.Key, why, err)
 	}
 }
 
@@ -80,7 +85,8 @@ func transfers(t *trial) {
 	t.mustBeHeld(observer, key)
 	last := t.transfer(receiver, ticket, t.request(key, ttl(t.long), labelled("receiver")))
 	if _, err := sender.Extend(t.ctx, first); !errors.Is(err, locker.ErrLost) {
-		t.Errorf(ifSucceeded(err, Hygiene), "Extend of a lease that was transferred returned %v, want ErrLost", err)
+		t.Errorf(ifSucceeded(err, max(Hygiene, t.journal.proven(key))),
+			"Extend of a lease on %q that was transferred returned %v, want ErrLost", key, err)
 	}
 	for _, former := range []locker.Lease{first, ticket, {Key: key, ID: first.ID}, {Key: key, ID: ticket.ID}} {
 		_ = sender.Release(t.ctx, former) // only its effect matters
@@ -155,6 +161,12 @@ func transferExpiry(t *trial) {
 	receiver, _ := t.open()
 	observer, _ := t.open()
 	t.scenarios(func(t *trial, key string) {
+		t.refusesSuperseded(sender, receiver, observer, key)
+	}, func(t *trial, key string) {
+		if t.caps.Shared {
+			t.refusesSuperseded(sender, receiver, observer, key, asReader)
+		}
+	}, func(t *trial, key string) {
 		short := t.transfer(receiver, t.acquire(sender, key, ttl(t.long)), t.request(key))
 		t.expires(observer, short)
 		t.refusesTransfer(sender, short, "has expired")
@@ -185,6 +197,21 @@ func transferExpiry(t *trial) {
 		t.expire(t.transfer(receiver, from, to))
 		receive(t, lost, t.soon(), "the Request.Lost of a repeated Transfer is called after a revocation")
 	})
+}
+
+// refusesSuperseded verifies that an expired lease cannot be transferred while its successor holds the
+// key, or afterwards.
+func (t *trial) refusesSuperseded(sender, receiver, successor locker.Locker, key string, change ...func(*locker.Request)) {
+	expired := t.acquire(sender, key)
+	t.pass(remaining(expired))
+	next, _ := t.freeWithin(successor, key, expired.Start, t.freeAt(expired).Sub(expired.Start), append(change, ttl(t.long))...)
+	t.refusesTransfer(receiver, expired, "has expired, and whose successor holds the key,")
+	t.mustBeHeld(receiver, key)
+	t.release(successor, t.extend(successor, next))
+	if _, err := t.tryTransfer(receiver, expired, t.request(key)); !errors.Is(err, locker.ErrLost) {
+		t.Errorf(ifSucceeded(err, Fencing), "Transfer of token %d returned %v after token %d had held %q, want ErrLost",
+			expired.Token, err, next.Token, key)
+	}
 }
 
 func transferFaults(t *trial) {

@@ -45,7 +45,8 @@ type trial struct {
 	ctx   context.Context // canceled when the check returns or its watchdog fires
 
 	cancel  context.CancelCauseFunc
-	crowded atomic.Bool // it was canceled for lack of connections
+	crowded atomic.Bool  // it was canceled for lack of connections, and had not failed before
+	rounds  atomic.Int64 // see hasTime
 
 	began   time.Time
 	journal journal

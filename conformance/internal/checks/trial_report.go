@@ -20,9 +20,10 @@ type findings struct {
 	class    Class  // of the worst failure
 	first    string // the first failure
 	source   string // its callers
-	timing   bool   // the first failure is one that a stalled machine can cause
+	timing   bool   // a stalled machine can cause every failure so far
 	needs    []string
 	watched  time.Duration // the greatest age at which a lease was seen held
+	aged     time.Duration // see effort
 	seen     strings.Builder
 	printed  []string // the formats of the failures in seen
 	omitted  int
@@ -64,8 +65,9 @@ func (t *trial) fail(class Class, format, message string, withTimeline bool) {
 	f := &t.findings
 	if f.outcome != Failed {
 		f.first, f.source = message, callers()
-		f.outcome, f.timing = Failed, class == Liveness && time.Since(t.began) < t.watchdog()
+		f.outcome, f.timing = Failed, time.Since(t.began) < t.timeLimit()
 	}
+	f.timing = f.timing && class == Liveness
 	switch {
 	case class > f.class:
 		f.class, f.timeline = class, ""
@@ -123,7 +125,8 @@ func (t *trial) result() Result {
 		Name: t.check.name, Clause: t.check.clause, Source: source(t.check),
 		Outcome: f.outcome, Class: f.class, Needs: strings.Join(f.needs, ", "),
 		Seen: seen + f.timeline, Took: time.Since(t.began), Watched: f.watched,
-		firstFailure: f.source + f.first, firstMessage: f.first, timing: f.timing && !f.class.Safety(),
+		firstFailure: f.source + f.first, firstMessage: f.first, timing: f.timing,
+		effort: effort{took: time.Since(t.began), aged: f.aged, rounds: t.rounds.Load()},
 	}
 }
 

@@ -55,7 +55,7 @@ func (t *trial) upTo(n int, d time.Duration, f func(i int)) int {
 	var calls atomic.Int64
 	end := time.Now().Add(d)
 	t.parallel(n, func(i int) {
-		if i < parallelCalls || time.Now().Before(end) {
+		if i < parallelCalls || t.hasTime(end) {
 			f(int(calls.Add(1)) - 1)
 		}
 	})

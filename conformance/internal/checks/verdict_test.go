@@ -146,6 +146,7 @@ func TestOnlyAStallRepeatsALivenessFailure(t *testing.T) {
 		{time.Second, []Class{Hygiene}, 1},
 		{time.Second, []Class{Fencing}, 1},
 		{time.Second, []Class{Liveness, Exclusion}, 1},
+		{time.Second, []Class{Liveness, Hygiene}, 1},
 	} {
 		s := newTestSuite(t, memory())
 		s.late = func(time.Time) time.Duration { return c.stall }
@@ -204,7 +205,7 @@ func TestSlownessIsNeverASafetyViolation(t *testing.T) {
 					if r.Outcome == Failed {
 						failures++
 					}
-					if r.Class.Safety() {
+					if r.Class.Safety() || strings.Contains(r.Seen, "is stuck") {
 						t.Errorf("with a stall every %d steps: %v", every, r)
 					}
 				})

@@ -233,10 +233,9 @@ func nobodyStarves(t *trial) {
 	grace := 50*t.caps.Fallback + t.slack
 	var grants atomic.Int64
 	goOn := func() bool {
-		elapsed := time.Since(start)
 		// A fast server could make all these grants within one scheduling delay.
-		enough := grants.Load() >= 2*most && elapsed >= 2*t.slack
-		return !enough && elapsed < t.watchdog()/3
+		enough := grants.Load() >= 2*most && time.Since(start) >= 2*t.slack
+		return !enough && t.hasTime(start.Add(t.watchdog()/3))
 	}
 	var undecided atomic.Bool
 	for i := range clients {

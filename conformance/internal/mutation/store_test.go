@@ -195,6 +195,9 @@ func (s *grantingStore) Delete(ctx context.Context, entries []casbackend.Entry, 
 }
 
 func (s *grantingStore) Grant(ctx context.Context, g backend.Grant) (casbackend.Entry, casbackend.Version, error) {
+	if s.addUnanswered(g.ID, 0) > 0 { // like sqlbackend, which thereby has the earlier one barred
+		return casbackend.Entry{}, "", casbackend.ErrTransient
+	}
 	s.addUnanswered(g.ID, 1)
 	if g.Finished() {
 		s.addUnanswered(g.ID, -1)

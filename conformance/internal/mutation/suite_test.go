@@ -101,6 +101,10 @@ func memHarness(*testing.T) checks.Harness {
 			}
 			return nil
 		},
+		Server: checks.Server{
+			RefuseWrites: func(context.Context) error { store.SetAvailable(false); return nil },
+			AcceptWrites: func(context.Context) error { store.SetAvailable(true); return nil },
+		},
 		EndWait: func(ctx context.Context, waiting locker.Request) error {
 			return store.Locker().Release(ctx, locker.Lease{Key: waiting.Key, ID: waiting.ID})
 		},

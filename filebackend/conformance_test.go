@@ -124,6 +124,23 @@ func frozenFolder(t *testing.T, folder string) conformance.Server {
 		},
 		Resume: resume,
 		Wipe:   func(context.Context) error { return os.RemoveAll(folder) },
+
+		// A directory in the place of a temporary file stops even root from replacing a state file.
+		RefuseWrites: eachFile(folder, "*.json", func(path string) error {
+			return os.MkdirAll(filepath.Join(strings.TrimSuffix(path, ".json")+".tmp", "obstacle"), 0o700)
+		}),
+		AcceptWrites: eachFile(folder, "*.tmp", os.RemoveAll),
+	}
+}
+
+// eachFile returns a hook that calls f for the files of the current boot that match a pattern.
+func eachFile(folder, pattern string, f func(path string) error) func(context.Context) error {
+	return func(context.Context) error {
+		paths, err := filepath.Glob(filepath.Join(folder, "locker-boot-*", pattern))
+		for _, path := range paths {
+			err = errors.Join(err, f(path))
+		}
+		return err
 	}
 }
 

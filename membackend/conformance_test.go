@@ -33,6 +33,10 @@ func TestConformance(t *testing.T) {
 			}
 			return nil
 		},
+		Server: conformance.Server{
+			RefuseWrites: func(context.Context) error { store.SetAvailable(false); return nil },
+			AcceptWrites: func(context.Context) error { store.SetAvailable(true); return nil },
+		},
 		Leftovers: func(context.Context) (all, immortal []string, err error) {
 			for _, h := range store.Holdings() {
 				all = append(all, h.Key)

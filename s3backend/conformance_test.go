@@ -4,8 +4,10 @@ import (
 	"context"
 	"errors"
 	"log"
+	"net/http"
 	"os"
 	"os/exec"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -74,6 +76,31 @@ func TestConformance(t *testing.T) {
 				return nil
 			}
 			return err
+		},
+	})
+}
+
+// The test server cannot refuse writes, so this check runs on the mock, with a clock that moves.
+func TestRefusedWrites(t *testing.T) {
+	servertest.Long(t)
+	t.Parallel()
+	var busy atomic.Bool
+	m := startMock(t)
+	m.setIntercept(func(w http.ResponseWriter, r *http.Request) bool {
+		m.now = time.Now().UTC().Truncate(time.Second)
+		w.Header().Set("Date", m.now.Format(http.TimeFormat))
+		refused := busy.Load() && r.Method != http.MethodGet && r.Method != http.MethodHead
+		if refused {
+			fail(w, http.StatusServiceUnavailable, "SlowDown")
+		}
+		return refused
+	})
+	conformance.Run(servertest.Only(t, "server-refuses-writes"), conformance.Harness{
+		TTL:  2 * time.Second,
+		Open: opener(m.url + "&poll=200ms"),
+		Server: conformance.Server{
+			RefuseWrites: func(context.Context) error { busy.Store(true); return nil },
+			AcceptWrites: func(context.Context) error { busy.Store(false); return nil },
 		},
 	})
 }

@@ -10,6 +10,7 @@ import (
 	"os"
 	"os/exec"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -42,8 +43,10 @@ func TestConformance(t *testing.T) {
 		Expire:    s.expire,
 		Leftovers: s.leftovers,
 		Server: conformance.Server{
-			Pause:  s.pause,
-			Resume: s.resume,
+			Pause:        s.pause,
+			Resume:       s.resume,
+			RefuseWrites: s.refuse,
+			AcceptWrites: s.accept,
 			// This server keeps nothing on disk, so it always restarts empty.
 			Crash:   s.restart,
 			Restart: s.restart,
@@ -74,6 +77,7 @@ func open(addr string) func(context.Context, *conformance.Network) (locker.Locke
 type testServer struct {
 	addr string
 	gate sync.RWMutex // locked while the server is paused
+	busy atomic.Bool  // it refuses every request
 
 	mu      sync.Mutex
 	locks   *Server
@@ -104,7 +108,7 @@ func (s *testServer) start(ctx context.Context) error {
 	defer s.mu.Unlock()
 	s.addr = listener.Addr().String()
 	s.locks = NewServer()
-	web := &http.Server{Handler: s.locks, ReadHeaderTimeout: time.Minute}
+	web := &http.Server{Handler: s.unlessBusy(s.locks), ReadHeaderTimeout: time.Minute}
 	s.web = web
 	s.serving.Go(func() { _ = web.Serve(gatedListener{listener, &s.gate}) }) // until it is closed
 	return nil
@@ -129,6 +133,26 @@ func (s *testServer) pause(context.Context) error {
 func (s *testServer) resume(context.Context) error {
 	s.gate.Unlock()
 	return nil
+}
+
+func (s *testServer) refuse(context.Context) error {
+	s.busy.Store(true)
+	return nil
+}
+
+func (s *testServer) accept(context.Context) error {
+	s.busy.Store(false)
+	return nil
+}
+
+func (s *testServer) unlessBusy(next http.Handler) http.HandlerFunc {
+	return func(w http.ResponseWriter, r *http.Request) {
+		if s.busy.Load() {
+			http.Error(w, "the server is busy", http.StatusServiceUnavailable)
+			return
+		}
+		next.ServeHTTP(w, r)
+	}
 }
 
 func (s *testServer) server() *Server {

@@ -78,7 +78,7 @@ var longChecks = regexp.MustCompile("^(" + strings.Join([]string{
 	"belief-windows", "conservative-deadline", "dead-waiters", "errors-are-not-answers", "extend-batch",
 	"healthy-after-loss", "heartbeat-holds", "keys-are-independent", "late-by-a-moment",
 	"locks-are-not-forgotten", "long-leases", "no-leftovers", "nothing-piles-up", "one-remote-waiter",
-	"readers-waiting-writer", "server-starts-timer", "shared-timer", "small-pool", "token-survives-crash",
+	"readers-waiting-writer", "server-refuses-writes", "server-starts-timer", "shared-timer", "small-pool", "token-survives-crash",
 	"ttl-per-call", "wait-bound-race", "waited-grant", outageCheck,
 }, "|") + ")$")
 
@@ -96,7 +96,7 @@ func Short(t *testing.T, checks string) Rows {
 }
 
 // routedChecks are the slow checks whose result depends on how requests reach the servers.
-var routedChecks = regexp.MustCompile(`^(load-.*|.*-under-faults|linearizable|extend-batch|no-leftovers|token-survives-crash)$`)
+var routedChecks = regexp.MustCompile(`^(load-.*|.*-under-faults|linearizable|extend-batch|no-leftovers|server-refuses-writes|token-survives-crash)$`)
 
 // Topology is for a backend whose whole suite also runs on a single server. It leaves out the slow
 // checks that would repeat the same lease logic.
@@ -116,6 +116,9 @@ func Variant(t *testing.T, checks string) Rows {
 	}
 	return Rows{t, regexp.MustCompile(checks).MatchString}
 }
+
+// Only limits a suite to the matching checks, even with -run. It is for a mock that cannot pass the rest.
+func Only(t *testing.T, checks string) Rows { return Rows{t, regexp.MustCompile(checks).MatchString} }
 
 // IsNamed reports whether -run has selected the tests.
 func IsNamed() bool { return flag.Lookup("test.run").Value.String() != "" }

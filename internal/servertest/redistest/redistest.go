@@ -218,6 +218,7 @@ func harness(tb testing.TB, server *servertest.Server, prefix string) conformanc
 		h.Server = conformance.Server{
 			Pause: server.Pause, Resume: server.Resume, Crash: server.Crash, Restart: server.Restart, Wipe: server.Wipe,
 		}
+		h.Server.RefuseWrites, h.Server.AcceptWrites = writeRefusal(tb, server)
 	}
 	return h
 }
@@ -287,6 +288,7 @@ func RedlockHarness(tb testing.TB, group *servertest.RedisGroup) conformance.Har
 			},
 		},
 	}
+	h.Server.RefuseWrites, h.Server.AcceptWrites = writeRefusal(tb, group.Members...)
 	var admins []*redis.Client
 	for _, m := range group.Members {
 		admins = append(admins, Direct(tb, m))

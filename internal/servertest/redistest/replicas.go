@@ -79,6 +79,7 @@ func SentinelHarness(tb testing.TB, group *servertest.SentinelGroup) conformance
 			return admin.Set(ctx, prefix+"{"+key+"}", released(token), time.Hour).Err()
 		},
 	}
+	h.Server.RefuseWrites, h.Server.AcceptWrites = writeRefusal(tb, group.Members...)
 	// There is no MoveLeader: Sentinels take a second to notice that a replica was promoted, and
 	// the old primary renews locks meanwhile.
 	h.Cluster = conformance.Cluster{Leader: group.Primary, Election: 5 * time.Second}
@@ -160,6 +161,7 @@ func ClusterHarness(tb testing.TB, cluster *servertest.RedisCluster) conformance
 			return admin.Set(ctx, prefix+"{"+key+"}", released(token), time.Hour).Err()
 		},
 	}
+	h.Server.RefuseWrites, h.Server.AcceptWrites = writeRefusal(tb, cluster.Members...)
 	// The suite sees one shard, whose primary is the leader, and one more replica. The other
 	// primaries are left out, because a fault in one would make other locks fail over.
 	members := []*servertest.Server{cluster.Members[0], cluster.Members[3], cluster.Members[4]}

@@ -29,7 +29,10 @@ type aftermath struct {
 }
 
 func disturbedThenRenewed(t *trial) {
-	const workers = 6
+	workers := 6
+	if t.overstay() > t.TTL/4 {
+		workers *= 2 // they mostly wait
+	}
 	deadline := time.Now().Add(t.watchdog() / 2)
 	base := &row{t: t, rival: t.contender("the rival"), observer: t.contender("the observer")}
 	first := base.newWorker()

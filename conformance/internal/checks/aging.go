@@ -73,7 +73,8 @@ func longLeases(t *trial) {
 }
 
 func (t *trial) newAging() *aging {
-	a := &aging{holder: t.contender("the holder"), other: t.contender("the other client"), observer: t.contender("the observer")}
+	a := &aging{holder: t.contender("the holder"), observer: t.contender("the observer")}
+	a.other = contender{a.observer.Locker, "the other client"}
 	a.aborted, a.abort = context.WithCancel(t.ctx)
 	const renewedTTLs = 30 // limits the requests of a long soak
 	a.brief = t.allowed(max(minBriefTTL, t.TTL, (t.Soak / renewedTTLs).Truncate(time.Second)))
@@ -134,11 +135,16 @@ func (t *trial) newAndExtended(holder contender, d time.Duration) []*ledger {
 // due, and waits until all are verified.
 func (t *trial) startSubjects(a *aging) (finish func()) {
 	var running sync.WaitGroup
+	var partial bool
 	end := make(chan struct{})
 	for _, expires := range []bool{false, true} {
 		for _, state := range requestStates {
 			offered := state.offered == nil || state.offered(a.holder.Locker)
 			if !offered || expires && state.once {
+				continue
+			}
+			if !t.canAfford(state, expires) {
+				partial = true
 				continue
 			}
 			s := &subject{ledger: t.ledger("Aging " + state.name), aging: a, expires: expires, due: end}
@@ -153,6 +159,9 @@ func (t *trial) startSubjects(a *aging) (finish func()) {
 			t.wait(t.ctx.Done(), stagger)
 		}
 	}
+	if partial {
+		t.lacks("MaxConns")
+	}
 	return func() {
 		if t.failed() {
 			a.abort()
@@ -160,6 +169,13 @@ func (t *trial) startSubjects(a *aging) (finish func()) {
 		close(end)
 		running.Wait()
 	}
+}
+
+// canAfford reports whether Harness.MaxConns leaves room for a subject. The check keeps its connections
+// throughout the run, and a backend may need one for each waiter and each TTL.
+func (t *trial) canAfford(state requestState, expires bool) bool {
+	const ample = 64
+	return t.MaxConns <= 0 || t.MaxConns >= ample || !expires && !state.waits
 }
 
 // after returns a channel that is closed after d, or when ctx is done.

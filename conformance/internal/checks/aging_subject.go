@@ -77,7 +77,7 @@ func (s *subject) verifyHeld() {
 func (s *subject) verifyExpiry() {
 	defer s.release(s.observer)
 	if limit := s.t.freed(); !s.takeWithin(s.observer, limit) {
-		s.failf(Liveness, "the key is still held %v after an old lease has ended: does the server add up its TTLs?", limit)
+		s.blockedf("the key is still held %v after an old lease has ended: does the server add up its TTLs?", limit)
 	}
 }
 
@@ -132,7 +132,7 @@ func transferAgain(s *subject, lease locker.Lease) error {
 
 func acquireAnew(s *subject, _ locker.Lease) error {
 	s.release(s.holder)
-	if err := s.grantAfterWait(s.brief); err != nil {
+	if err := s.grantAgain(s.brief); err != nil {
 		s.t.Skipf("not exercised in full: cannot acquire a key again: %v", err)
 	}
 	return nil
@@ -168,10 +168,12 @@ func (s *subject) waitAndDie() {
 
 	// The waiter's place must lapse, and so must a lease that the server grants it meanwhile.
 	next, stopNext := s.startWaiting(s.other, s.t.long)
-	if limit := 2*s.t.freed() + s.t.caps.Fallback; !s.t.wait(next, limit) {
-		s.failf(Liveness, "a dead waiter still blocks the key after %v: does its place last longer with each poll?", limit)
-	}
+	limit := 2*s.t.freed() + s.t.caps.Fallback
+	inTime := s.t.wait(next, limit)
 	stopNext()
+	if !inTime && s.probe(s.observer) { // otherwise the server was only slow
+		s.blockedf("a dead waiter still blocks the key after %v: does its place last longer with each poll?", limit)
+	}
 	net.Heal()
 	stop()
 }
@@ -186,8 +188,8 @@ func (s *subject) waitAndSucceed() {
 		s.failf(Liveness, "a new request passed an old waiter, although the backend declares Fair")
 	}
 	s.release(s.observer)
-	if limit := s.t.freed() + s.t.caps.Fallback; !s.t.wait(returned, limit) {
-		s.failf(Liveness, "an old waiter has not got the key %v after its release", limit)
+	if limit := 2*s.t.freed() + s.t.caps.Fallback; !s.t.wait(returned, limit) {
+		s.blockedf("an old waiter has not got the key %v after its release", limit)
 	}
 	s.probe(s.observer)
 	s.confirm(s.other)

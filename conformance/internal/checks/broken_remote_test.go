@@ -33,6 +33,7 @@ const (
 	findsOwnWriteLater remoteBug = "the renewal after a repeat takes an earlier write for its own"
 	conflictIsLoss     remoteBug = "a write of another client is reported as a loss"
 	forgetsTransferred remoteBug = "a transferred request is granted again"
+	remembersLocally   remoteBug = "only the client that transfers remembers the request"
 	takesFromSuccessor remoteBug = "a transfer does not compare the owner"
 	refusalIsLoss      remoteBug = "a refused write is reported as a loss"
 	refusalIsHeld      remoteBug = "a refused write is reported as a held key"
@@ -58,6 +59,7 @@ type remote struct {
 
 	first     sync.Map // by ID, the first request that Transfer has brought to the server
 	withdrawn sync.Map // set of IDs, for withdrawsLocally
+	senders   sync.Map // set of IDs, for remembersLocally
 	failed    sync.Map // by ID, how many calls have followed one that was canceled
 	server    *remoteServer
 }
@@ -154,7 +156,8 @@ func (r *remote) Acquire(ctx context.Context, req locker.Request) (locker.Lease,
 	}
 	lease, err := r.lease(ctx, "Acquire", req.TTL, func(ctx context.Context, keep time.Duration) (locker.Lease, error) {
 		req := req
-		if _, again := r.server.granted.LoadOrStore(req.ID, true); again && r.bug == forgetsTransferred {
+		forgotten := r.bug == forgetsTransferred || r.bug == remembersLocally && !r.transferred(req)
+		if _, again := r.server.granted.LoadOrStore(req.ID, true); again && forgotten {
 			req.ID = "again"
 		}
 		lease, err := r.Backend.Acquire(ctx, req)
@@ -168,6 +171,12 @@ func (r *remote) Acquire(ctx context.Context, req locker.Request) (locker.Lease,
 		r.failed.Store(req.ID, 0)
 	}
 	return lease, err
+}
+
+// transferred reports whether this client has transferred a lease of the request.
+func (r *remote) transferred(req locker.Request) bool {
+	_, ok := r.senders.Load(req.ID)
+	return ok
 }
 
 // wait polls for the key.
@@ -254,6 +263,7 @@ func (r *remote) TransfersFor(t locker.Transferer) bool { return t == r }
 
 // Transfer reads and then writes, so that it has a second step to disturb.
 func (r *remote) Transfer(ctx context.Context, from locker.Lease, to locker.Request) (locker.Lease, error) {
+	r.senders.Store(from.ID, true)
 	var expiry time.Time // stands for the version that was read
 	err := r.roundTrip(ctx, func(ctx context.Context) error {
 		held, _ := r.Inspect(ctx, from.Key)

@@ -26,9 +26,9 @@ func (t *trial) admit() (done func(), _ error) {
 	done = func() { t.conns.open.Add(-1) }
 	if t.conns.open.Add(1) > int64(t.MaxConns) && !t.check.runsThroughout() {
 		done()
-		if t.ctx.Err() == nil && !t.failed() {
-			t.crowded.Store(true)
-		}
+		soFar := t.result()
+		t.beforeCrowding.CompareAndSwap(nil, &soFar)
+		t.crowded.Store(true)
 		t.cancel(errCrowded)
 		return nil, errCrowded
 	}
@@ -46,8 +46,11 @@ func (s *suite) once(ctx context.Context, r check) Result {
 		t := s.newTrial(r)
 		result = s.runTrial(ctx, t)
 		mode.Unlock()
-		if !t.crowded.Load() || result.Class.Safety() {
+		if !t.crowded.Load() {
 			return result
+		}
+		if soFar := t.beforeCrowding.Load(); soFar.Outcome == Failed { // for a reason of its own
+			return *soFar
 		}
 	}
 	return Result{

@@ -43,6 +43,7 @@ var plantedRemoteBugs = []struct {
 	{"Release", conflictIsLoss, "disturbed-release", "was only waited for"},
 	{"Transfer", takesFromSuccessor, "transfer-expiry", "[exclusion]"},
 	{"Acquire", forgetsTransferred, "transfer-late-acquire", "remember from.ID"},
+	{"Acquire", remembersLocally, "transfer-late-acquire", "transferred and released"},
 	{"Acquire", refusalIsHeld, "server-refuses-writes", "Acquire of a free key"},
 	{"Extend", refusalIsLoss, "server-refuses-writes", "only refused writes"},
 	{"ExtendBatch", refusalIsLoss, "server-refuses-writes", "only refused writes"},

@@ -278,13 +278,17 @@ func (l *ledger) takeWithin(c contender, d time.Duration) bool {
 // mustBeFree verifies that c can take the key, which nobody holds any more, and releases it again.
 func (l *ledger) mustBeFree(c contender, although string) {
 	defer l.release(c)
-	if l.take(c) {
-		return
+	if !l.take(c) {
+		l.blockedf("the key stays unavailable although %s", although)
 	}
+}
+
+// blockedf reports a key that should have become free, unless a Release on it has had no reply.
+func (l *ledger) blockedf(format string, args ...any) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if !l.stranded {
-		l.violation(Liveness, "the key stays unavailable although %s", although)
+		l.violation(Liveness, format, args...)
 	}
 }
 

@@ -12,6 +12,7 @@ type requestState struct {
 	name    string
 	offered func(locker.Locker) bool // nil if every Locker has the state
 	once    bool                     // it has no subject that expires, because that would show nothing new
+	waits   bool                     // it has a waiter
 	// enter brings the subject's request into the state. A lease that it leaves has a TTL of d.
 	enter func(s *subject, d time.Duration) error
 	// age keeps the request in the state until the subject is due, and then verifies it.
@@ -31,9 +32,9 @@ var requestStates = []requestState{
 	{name: "a shared and renewed lease", enter: (*subject).share, age: keepWith(extendAlone), offered: offersReaders},
 	{name: "a lease on a key that was released before", enter: (*subject).followRelease, age: leaveAlone},
 	{name: "a lease on a key that was withdrawn before", enter: (*subject).followWithdrawal, age: leaveAlone},
-	{name: "a lease that waited for another to expire", enter: (*subject).followExpiry, age: leaveAlone},
+	{name: "a lease that waited for another to expire", enter: (*subject).followExpiry, age: leaveAlone, waits: true},
 	{name: "a key that keeps being reused", enter: (*subject).grant, age: keepWith(acquireAnew), once: true},
-	{name: "a waiting request", enter: (*subject).grant, age: keepWaiting},
+	{name: "a waiting request", enter: (*subject).grant, age: keepWaiting, waits: true},
 	{name: "a withdrawn request", enter: (*subject).grantAndWithdraw, age: leaveUnused, once: true},
 	{name: "a released lease", enter: (*subject).grantAndRelease, age: leaveUnused, once: true},
 }
@@ -102,14 +103,14 @@ func (s *subject) followRelease(d time.Duration) error {
 	if err := s.grantAndRelease(d); err != nil {
 		return err
 	}
-	return s.grantAfterWait(d)
+	return s.grantAgain(d)
 }
 
 func (s *subject) followWithdrawal(d time.Duration) error {
 	if err := s.grantAndWithdraw(d); err != nil {
 		return err
 	}
-	return s.grantAfterWait(d)
+	return s.grantAgain(d)
 }
 
 func (s *subject) followExpiry(d time.Duration) error {
@@ -119,8 +120,14 @@ func (s *subject) followExpiry(d time.Duration) error {
 	return s.grantAfterWait(d)
 }
 
-// grantAfterWait is grant for a key that may not be free yet. Even after a release, a member of a
-// cluster can lag.
+// grantAgain is grant for a key that was just freed, which a member of a cluster may not know yet.
+func (s *subject) grantAgain(d time.Duration) error {
+	if err := s.grant(d); !errors.Is(err, locker.ErrHeld) {
+		return err
+	}
+	return s.grantAfterWait(d)
+}
+
 func (s *subject) grantAfterWait(d time.Duration) error {
 	return s.grantTo(s.holder, s.t.request(s.key, ttl(d), sameLabel))
 }

@@ -304,7 +304,7 @@ func (s *suite) runTrial(ctx context.Context, t *trial) Result {
 func (t *trial) timeLimit() time.Duration {
 	limit := t.watchdog() + t.check.earlier.took
 	if t.check.soaks {
-		limit += t.Soak + t.freed() + t.caps.Fallback // in the end, a waiter must get its key
+		limit += t.Soak + 2*t.freed() + t.caps.Fallback // in the end, a waiter must get its key
 	}
 	return limit
 }

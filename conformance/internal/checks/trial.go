@@ -45,8 +45,10 @@ type trial struct {
 	ctx   context.Context // canceled when the check returns or its watchdog fires
 
 	cancel  context.CancelCauseFunc
-	crowded atomic.Bool  // it was canceled for lack of connections, and had not failed before
+	crowded atomic.Bool  // it was canceled for lack of connections
 	rounds  atomic.Int64 // see hasTime
+
+	beforeCrowding atomic.Pointer[Result] // what it had found before it was crowded
 
 	began   time.Time
 	journal journal

@@ -24,11 +24,12 @@ type reply struct {
 	err  error // of this operation alone
 }
 
-// mergedReads reads keys, without their values, in one transaction.
+// mergedReads reads keys in one transaction. It needs no values, but etcd 3.7 omits the lease from a
+// read of keys only, and the lease shows whether an entry has been transferred.
 func (s *Store) mergedReads(ctx context.Context, keys []string) ([]reply, error) {
 	ops := make([]operation, len(keys))
 	for i, key := range keys {
-		ops[i] = operation{key, clientv3.OpGet(key, clientv3.WithKeysOnly())}
+		ops[i] = operation{key, clientv3.OpGet(key)}
 	}
 	return s.merged(ctx, ops)
 }

@@ -51,7 +51,7 @@ func disturbedThenRenewed(t *trial) {
 		defer func() {
 			watching.Wait()
 			for _, c := range cells {
-				c.finish() // not sooner, because its requests would mix with those of the next call
+				c.cleanUp() // not sooner, because its requests would mix with those of the next call
 			}
 		}()
 		for i := int(next.Add(1)) - 1; i < len(plan) && !t.failed(); i = int(next.Add(1)) - 1 {
@@ -62,7 +62,7 @@ func disturbedThenRenewed(t *trial) {
 			cells = append(cells, c)
 			watching.Go(func() {
 				defer t.recovered()
-				c.outlast(c.client, c.observer)
+				c.probeBeforeEnd()
 			})
 			if t.freesOnDisconnect() {
 				watching.Wait() // the next disturbance may end the lease
@@ -73,7 +73,7 @@ func disturbedThenRenewed(t *trial) {
 	t.skipIfExpiryHides("a renewal that does not reach the server")
 }
 
-// planAftermaths lists each disturbance at each request of each operation that returns a lease.
+// planAftermaths lists each disturbance of each operation that returns a lease.
 func (w *worker) planAftermaths() (plan []aftermath) {
 	var rows []*row
 	steps := make(map[*row]int)
@@ -88,7 +88,14 @@ func (w *worker) planAftermaths() (plan []aftermath) {
 	}
 	for _, d := range disturbances {
 		for _, r := range rows {
-			for n := 1; n <= steps[r] && r.meets(d) && !d.endsClaim; n++ {
+			if !r.meets(d) || d.endsClaim {
+				continue
+			}
+			first := 1
+			if !d.failsCall { // it leaves less behind, so the call's last request is enough
+				first = max(1, steps[r])
+			}
+			for n := first; n <= steps[r]; n++ {
 				plan = append(plan, aftermath{row: r, disturbance: d, request: n})
 				if d.failsCall && r.op.effect == renewsLease {
 					plan = append(plan, aftermath{row: r, disturbance: d, request: n, lateRepeat: true})
@@ -119,6 +126,24 @@ func (c *cell) ttlBeyondTwoDelays() time.Duration {
 
 // age lets so much time pass that a renewal which does not restart the server's timer shows.
 func (c *cell) age() { c.t.pass(c.t.TTL/4 + c.t.overstay()) }
+
+// probeBeforeEnd tries the key when a lease that was not renewed would have ended.
+func (c *cell) probeBeforeEnd() {
+	lease, held := c.claim(c.client)
+	for _, left := range []time.Duration{c.t.TTL / 6, c.t.TTL / 20} {
+		if held && !c.t.failed() {
+			c.t.pass(remaining(lease) - left)
+			c.probe(c.observer)
+		}
+	}
+}
+
+// cleanUp ends the cell's leases. The disturbed-* checks verify that this frees the key.
+func (c *cell) cleanUp() {
+	c.release(c.client)
+	c.release(c.holder)
+	c.release(c.rival)
+}
 
 func (c *cell) renewLater() {
 	lease, held := c.claim(c.client)

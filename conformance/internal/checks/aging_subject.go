@@ -33,7 +33,6 @@ func (s *subject) renewUntilDue(renew func(*subject, locker.Lease) error) {
 	const maxErrors = 5 // in a row; a stall causes fewer, because it also delays the repeats
 	lease, _ := s.claim(s.holder)
 	for errs, pause := 0, untilRenewal(lease); !s.t.wait(s.due, pause); {
-		s.probe(s.observer)
 		switch err := renew(s, lease); {
 		case err == nil:
 			lease, _ = s.claim(s.holder)
@@ -131,6 +130,7 @@ func transferAgain(s *subject, lease locker.Lease) error {
 }
 
 func acquireAnew(s *subject, _ locker.Lease) error {
+	s.probe(s.observer)
 	s.release(s.holder)
 	if err := s.grantAgain(s.brief); err != nil {
 		s.t.Skipf("not exercised in full: cannot acquire a key again: %v", err)

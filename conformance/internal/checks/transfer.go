@@ -214,6 +214,22 @@ func (t *trial) refusesSuperseded(sender, receiver, successor locker.Locker, key
 	}
 }
 
+// formerHolderLosesAtOnce delays the receiver's requests. A backend may tidy up after a Transfer has
+// returned, but the former lease must not depend on that.
+func (t *trial) formerHolderLosesAtOnce(sender, receiver locker.Locker, receiverNet *Network) {
+	from := t.acquire(sender, t.key(word(8)), ttl(t.long))
+	receiverNet.Delay(t.TTL/20, 0)
+	lease := t.transfer(receiver, from, t.request(from.Key, ttl(t.long)))
+	receiverNet.Hold()
+	_, err := sender.Extend(t.ctx, from)
+	receiverNet.Heal()
+	if err == nil {
+		t.Errorf(Exclusion, "the former holder extended its lease on %q after another client's Transfer had returned", from.Key)
+	}
+	_ = sender.Release(t.ctx, from) // only its effect matters
+	t.undisturbed(receiver, lease)
+}
+
 func transferFaults(t *trial) {
 	sender, senderNet := t.transferer()
 	receiver, receiverNet := t.open()
@@ -248,6 +264,8 @@ func transferFaults(t *trial) {
 		t.mustBeHeld(observer, key)
 		t.undisturbed(receiver, lease)
 	}
+
+	t.formerHolderLosesAtOnce(sender, receiver, receiverNet)
 
 	key := t.key(word(8))
 	from, withdrawn := t.acquire(sender, key, ttl(t.long)), t.request(key, ttl(t.long))

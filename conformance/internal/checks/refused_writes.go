@@ -80,22 +80,23 @@ func serverRefusesWrites(t *trial) {
 // verifyAfterRefusal judges the result of a call that was made while the server refused writes.
 func (c *cell) verifyAfterRefusal(err error) {
 	defer c.finish()
+	// Leaving the server ends even a lease that the call has returned.
+	mayHaveLeft := c.t.freesOnDisconnect()
+	if mayHaveLeft {
+		c.forfeit(c.client)
+		c.forfeit(c.holder)
+	}
 	switch {
 	case errors.Is(err, errors.ErrUnsupported):
 	case errors.Is(err, locker.ErrHeld):
 		c.failf(Hygiene, "%s of a free key returned %v, although the server only refused writes", c.op.name, err)
-	case errors.Is(err, locker.ErrLost) && c.t.freesOnDisconnect():
-		c.forfeit(c.client)
-		c.forfeit(c.holder)
+	case errors.Is(err, locker.ErrLost) && mayHaveLeft:
 		c.mustBeFree(c.observer, c.op.name+" returned ErrLost")
 	case errors.Is(err, locker.ErrLost) && c.leasesLast():
 		c.failf(Hygiene, "%s of a held lease returned %v, although the server only refused writes", c.op.name, err)
-	case c.t.freesOnDisconnect() && err != nil:
-		c.forfeit(c.client)
-		c.forfeit(c.holder)
-	case err != nil:
-		c.verify(c.repeat())
-	default:
+	case err == nil:
 		c.verify(nil)
+	case !mayHaveLeft:
+		c.verify(c.repeat())
 	}
 }

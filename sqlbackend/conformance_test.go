@@ -33,6 +33,7 @@ func (d database) harness(t *testing.T, url string) conformance.Harness {
 		Server: conformance.Server{
 			Pause: d.server.Pause, Resume: d.server.Resume,
 			Crash: d.server.Crash, Restart: d.server.Restart, Wipe: d.server.Wipe,
+			RefuseWrites: d.readOnly("on"), AcceptWrites: d.readOnly("off"),
 		},
 		Expire: func(ctx context.Context, lease locker.Lease) error {
 			err := operator.Break(ctx, locker.Holding{Key: lease.Key, Token: lease.Token})
@@ -41,6 +42,17 @@ func (d database) harness(t *testing.T, url string) conformance.Harness {
 			}
 			return err
 		},
+	}
+}
+
+// readOnly returns a hook that turns the server's read-only mode "on" or "off".
+func (d database) readOnly(value string) func(context.Context) error {
+	if d.dialect == sqlbackend.Postgres {
+		return pgtest.ReadOnly(d.server, value)
+	}
+	return func(ctx context.Context) error {
+		_, err := d.ExecContext(ctx, "SET GLOBAL read_only = "+value)
+		return err
 	}
 }
 

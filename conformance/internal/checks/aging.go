@@ -175,7 +175,9 @@ func (t *trial) startSubjects(a *aging) (finish func()) {
 // throughout the run, and a backend may need one for each waiter and each TTL.
 func (t *trial) canAfford(state requestState, expires bool) bool {
 	const ample = 64
-	return t.MaxConns <= 0 || t.MaxConns >= ample || !expires && !state.waits
+	hasRoom := t.MaxConns <= 0 || t.MaxConns >= ample
+	cheap := !expires && !state.waits
+	return hasRoom || cheap
 }
 
 // after returns a channel that is closed after d, or when ctx is done.

@@ -33,15 +33,17 @@ func (s *subject) renewUntilDue(renew func(*subject, locker.Lease) error) {
 	const maxErrors = 5 // in a row; a stall causes fewer, because it also delays the repeats
 	lease, _ := s.claim(s.holder)
 	for errs, pause := 0, untilRenewal(lease); !s.t.wait(s.due, pause); {
-		switch err := renew(s, lease); {
+		err := renew(s, lease)
+		expired := remaining(lease) <= 0
+		switch {
 		case err == nil:
 			lease, _ = s.claim(s.holder)
 			errs, pause = 0, untilRenewal(lease)
 		case s.t.ctx.Err() != nil:
 			runtime.Goexit()
-		case remaining(lease) <= 0 && errs < maxErrors:
+		case expired && errs < maxErrors:
 			s.t.Skipf("not exercised in full: a lease of %v was renewed too late", lease.TTL)
-		case remaining(lease) <= 0:
+		case expired:
 			s.failf(Liveness, "an old lease expired, because %d renewals in a row failed: %v", errs, err)
 			runtime.Goexit()
 		case errors.Is(err, locker.ErrLost):
@@ -132,7 +134,11 @@ func transferAgain(s *subject, lease locker.Lease) error {
 func acquireAnew(s *subject, _ locker.Lease) error {
 	s.probe(s.observer)
 	s.release(s.holder)
-	if err := s.grantAgain(s.brief); err != nil {
+	switch err := s.grantAgain(s.brief); {
+	case errors.Is(err, locker.ErrHeld):
+		s.blockedf("a key that has often been reused is still held after its release: %v", err)
+		runtime.Goexit()
+	case err != nil:
 		s.t.Skipf("not exercised in full: cannot acquire a key again: %v", err)
 	}
 	return nil

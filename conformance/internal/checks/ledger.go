@@ -49,6 +49,7 @@ type ledger struct {
 	resets   map[string]time.Time    // when a disconnect last freed a contender's leases
 	handedOn string                  // the ID of a lease that was passed to Transfer, and no longer counts
 	stranded bool                    // a Release got no reply, so a long lease may be left
+	violated bool                    // something is wrong with the key
 	timeline []string
 }
 
@@ -74,9 +75,12 @@ func (l *ledger) note(format string, args ...any) {
 	l.timeline = append(l.timeline, event)
 }
 
-// violation fails the check, unless it has failed already. The caller holds l.mu.
+// violation fails the check. It reports only the key's first finding, from which later ones may follow.
+// If another key has failed the check, it reports only a safety violation. The caller holds l.mu.
 func (l *ledger) violation(class Class, format string, args ...any) {
-	if !l.t.failed() {
+	first := !l.violated
+	l.violated = true
+	if first && (class.Safety() || !l.t.failed()) {
 		l.t.Errorf(class, "%s\n%s:\n%s", fmt.Sprintf(format, args...), l.title, strings.Join(l.timeline, "\n"))
 	}
 }

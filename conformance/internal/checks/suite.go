@@ -305,6 +305,7 @@ func (t *trial) timeLimit() time.Duration {
 	limit := t.watchdog() + t.check.earlier.took
 	if t.check.soaks {
 		limit += t.Soak + 2*t.freed() + t.caps.Fallback // in the end, a waiter must get its key
+		limit += t.Soak / 30                            // and a lease that is left to expire can outlast Soak
 	}
 	return limit
 }

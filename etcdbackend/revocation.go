@@ -14,7 +14,7 @@ import (
 // A revocation moves the holder's entry to a lease with the holder's whole TTL, and not with the time
 // that it has left. A keepalive does not go through Raft, so one that was sent before the move can renew
 // the former lease after any reading of it, and the holder may count it. The surplus is given back
-// once that is ruled out.
+// once the former lease has run out, or the holder would no longer count such a keepalive.
 
 // formerLeasePoll is how often a revocation reads the holder's former lease.
 const formerLeasePoll = 250 * time.Millisecond
@@ -22,7 +22,7 @@ const formerLeasePoll = 250 * time.Millisecond
 // followFormerLease makes r, which has revoked a lock, end with the holder's former lease. If anything
 // fails, r keeps the key for its own TTL, which is safe.
 func (b *Backend) followFormerLease(ctx context.Context, r *request, former clientv3.LeaseID) {
-	settled := time.Now().Add(rpc.Timeout) // the holder has given up its keepalives by then
+	settled := time.Now().Add(rpc.Timeout) // see lease.Renewal.Confirm
 	var expiresBy time.Time                // if it was in its last second at the latest reading
 	for {
 		asked := time.Now()
@@ -37,7 +37,7 @@ func (b *Backend) followFormerLease(ctx context.Context, r *request, former clie
 			}
 			return
 		case asked.After(settled) && left > b.minTTL:
-			b.shorten(ctx, r, left+time.Second) // left is rounded down
+			b.shorten(ctx, r, left)
 			return
 		case left > 0:
 			expiresBy = time.Time{}
@@ -50,16 +50,17 @@ func (b *Backend) followFormerLease(ctx context.Context, r *request, former clie
 	}
 }
 
-// shorten moves the entry of r to a new lease with the given TTL.
-func (b *Backend) shorten(ctx context.Context, r *request, ttl time.Duration) {
+// shorten moves the entry of r to a new lease that outlasts one with the given time left.
+func (b *Backend) shorten(ctx context.Context, r *request, left time.Duration) {
 	if err := r.lock(ctx, nil); err != nil {
 		return
 	}
 	defer r.unlock()
-	if r.state != stateHeld || r.withdrawn() {
+	saves := left < r.TTL // during an election, a lease can seem to last for ever
+	if r.state != stateHeld || r.withdrawn() || !saves {
 		return
 	}
-	r.TTL = ttl
+	r.TTL = left + time.Second // left is rounded down
 	if err := b.takeEntry(ctx, locker.Lease{Key: r.Key, ID: r.ID, Token: uint64(r.ticket.Revision)}, r); err == nil {
 		b.discardSuperseded(r)
 	}

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"fmt"
+	"time"
 
 	clientv3 "go.etcd.io/etcd/client/v3"
 
@@ -32,6 +33,7 @@ type Renewal struct {
 	term    uint64        // the highest that was known at the start
 	done    chan struct{} // closed after results is set
 	results []rpc.Result[keepalive.Reply]
+	took    time.Duration // until the results arrived
 }
 
 // Renew starts a keepalive for each held lock's lease, so that they share a round trip with the
@@ -54,6 +56,7 @@ func (p *Pool) renew(ctx context.Context, via *keepalives, leases []*Lease) *Ren
 	p.background.Go(func() {
 		defer close(r.done)
 		r.results = via.Do(ctx, ids...)
+		r.took = time.Since(r.start.Mono)
 	})
 	return r
 }
@@ -80,6 +83,8 @@ func (r *Renewal) Confirm(i int, term uint64) error {
 		r.pool.sender.Reset() // that member may be partitioned from the new leader
 		return errUnconfirmed
 	case !result.Reply.Found || result.Reply.Term != term:
+		return errUnconfirmed
+	case r.took > rpc.Timeout: // a revocation relies on this limit, which includes the wait for a place
 		return errUnconfirmed
 	}
 	r.leases[i].advance(r.start)

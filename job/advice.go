@@ -50,7 +50,7 @@ func zoneWarning(skipped Job) warning {
 	zone := "--time-zone " + hostZoneName()
 	return warning{
 		message: "an earlier start was skipped, which left a period of this host's time zone without a run; " +
-			"periods are in UTC unless you set the zone of the schedule (Job.Location)" + toBackfill,
+			"periods are in UTC unless you set the zone of the schedule (Job.Location), which can change their dates" + toBackfill,
 		skipped: skipped.At, period: period, schedule: zone, backfill: zone + " " + backfillFlags(period),
 	}
 }

@@ -95,8 +95,8 @@ func (s *state) newestStart(j Job) (start time.Time, ok bool) {
 	return start, j.start(start.Add(j.Offset)).Equal(start)
 }
 
-// missedBefore returns up to maxGaps periods between the newest and that of the call. It leaves out
-// those that have not begun by now, which would crowd out the real ones after a mistyped date.
+// missedBefore returns up to maxGaps periods between the newest and that of the call. After a mistyped
+// date it leaves out those that have not begun by now, which would crowd out the real ones.
 func (s *state) missedBefore(j Job, now time.Time) (missed []string) {
 	newest, ok := s.newestStart(j)
 	if !ok {
@@ -104,8 +104,8 @@ func (s *state) missedBefore(j Job, now time.Time) (missed []string) {
 	}
 	previous := func(start time.Time) time.Time { return j.start(start.Add(j.Offset - time.Nanosecond)) }
 	start := previous(j.start(j.At))
-	if current := j.start(now); start.After(current) {
-		start = current
+	if length, _ := longestPeriod(j.length()); isMistyped(j.periodName(j.At), j.Force, length, now) {
+		start = j.start(now)
 	}
 	for ; start.After(newest) && len(missed) < maxGaps; start = previous(start) {
 		period := start.Format(time.RFC3339Nano)

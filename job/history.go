@@ -166,12 +166,23 @@ func (s *state) checkClock(j Job, now time.Time) error {
 	return nil
 }
 
+// workAhead is how far ahead a schedule may name a period, as one for the next business day does.
+const workAhead = 14 * 24 * time.Hour
+
+// isMistyped reports whether a run's period is too far ahead to be meant. A person forces a backfill,
+// and a schedule seldom does. The job's offset is less than length, so it need not be known.
+func isMistyped(period string, forced bool, length time.Duration, now time.Time) bool {
+	if !forced {
+		length = max(length, workAhead)
+	}
+	return isFuture(period, now, -length)
+}
+
 // blockedSchedule returns an error that matches ErrFuture if a mistyped date blocks the schedule. Unlike
-// checkClock it does not know the job's settings. So it allows for any offset, and for a schedule that
-// always names a period ahead.
+// checkClock it does not know the job's settings, so it allows for a schedule that always runs far ahead.
 func (s *state) blockedSchedule(now time.Time) error {
 	length, known := longestPeriod(s.Length)
-	if !known || !isFuture(s.NewestPeriod, now, -length) {
+	if !known || !isMistyped(s.NewestPeriod, s.NewestForced, length, now) {
 		return nil
 	}
 	alsoAhead := func(period string) bool { return period != s.NewestPeriod && isFuture(period, now, 0) }
@@ -179,7 +190,7 @@ func (s *state) blockedSchedule(now time.Time) error {
 		return nil
 	}
 	return fmt.Errorf("%w: the period %s has been run, so earlier ones are refused; "+
-		"to undo that, run the job once with --force, or with Job.Force", ErrFuture, s.NewestPeriod)
+		"to undo that, run the job once with --force and without --period, or with Job.Force", ErrFuture, s.NewestPeriod)
 }
 
 // forgetFuture removes the periods that checkClock objects to.

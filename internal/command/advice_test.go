@@ -104,7 +104,7 @@ func TestAdviceAfterAMistypedYear(t *testing.T) {
 func TestScheduleThatRunsAheadIsHealthy(t *testing.T) {
 	t.Parallel()
 	awayFromBoundary()
-	for _, days := range [][]int{{1}, {6, 7}} {
+	for _, days := range [][]int{{1}, {0, 3}, {6, 7}} {
 		j := newRecorded(t)
 		for _, ahead := range days {
 			date := time.Now().UTC().AddDate(0, 0, ahead).Format(time.DateOnly)

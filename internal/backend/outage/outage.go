@@ -64,6 +64,8 @@ type outage struct {
 	began time.Time // when its first request was sent; guarded by Tracker.mu
 	known bool      // it has outlasted a routine event; guarded by Tracker.mu
 	ended atomic.Bool
+	// patient counts the running calls that began in it and may retry. None has had a reply yet.
+	patient atomic.Int64
 }
 
 // A call is what the context of [Tracker.Do] carries.
@@ -77,10 +79,19 @@ type callKey struct{}
 // Do runs a new call. In a known outage it interrupts a call that gets no reply, unless ctx is marked
 // with [pace.Persist].
 func (t *Tracker) Do(ctx context.Context, run func(context.Context) error) error {
-	known := t.knownOutage()
-	if known == nil || pace.Persists(ctx) {
-		return run(context.WithValue(ctx, callKey{}, call{tracker: t}))
+	current, known := t.state()
+	if known && !pace.Persists(ctx) {
+		return t.doOnce(ctx, current, run)
 	}
+	if current != nil {
+		current.patient.Add(1)
+		defer current.patient.Add(-1)
+	}
+	return run(context.WithValue(ctx, callKey{}, call{tracker: t}))
+}
+
+// doOnce runs a call that begins in a known outage.
+func (t *Tracker) doOnce(ctx context.Context, known *outage, run func(context.Context) error) error {
 	ctx, interrupt := context.WithCancelCause(context.WithValue(ctx, callKey{}, call{t, known}))
 	defer interrupt(nil)
 	limit := time.AfterFunc(singleAttempt, func() {
@@ -111,13 +122,10 @@ func (t *Tracker) Read(ctx context.Context, read func(context.Context) error) er
 	})
 }
 
-func (t *Tracker) knownOutage() *outage {
+func (t *Tracker) state() (current *outage, known bool) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	if t.current == nil || !t.current.known {
-		return nil
-	}
-	return t.current
+	return t.current, t.current != nil && t.current.known
 }
 
 // Known reports whether ctx's call must not retry: it began in a known outage that has not ended, or it
@@ -179,6 +187,9 @@ func (t *Tracker) noteFailure(sent time.Time, err error) {
 func (t *Tracker) probe(ctx context.Context, o *outage) {
 	ctx = context.WithValue(ctx, callKey{}, call{t, o})
 	for pace.Sleep(ctx, probeInterval) && !o.ended.Load() {
+		if o.patient.Load() > 0 { // such a call is a probe already
+			continue
+		}
 		sent := time.Now()
 		attempt, cancel := context.WithTimeout(ctx, Pause)
 		err := t.Probe(attempt)

@@ -88,6 +88,20 @@ func TestCallThatBeganEarlyStaysPatient(t *testing.T) {
 	})
 }
 
+func TestPatientCallReplacesTheProbes(t *testing.T) {
+	run(t, func(t *testing.T, s *server) {
+		s.failFor(t.Context(), 0)
+		_ = s.Do(t.Context(), func(context.Context) error {
+			time.Sleep(time.Minute - moment)
+			return nil
+		})
+		time.Sleep(2 * moment)
+		if n := s.requests.Load(); n != 2 {
+			t.Errorf("got %d requests, want the first call's, and one probe after the second call", n)
+		}
+	})
+}
+
 func TestBriefEventsAreNotOneOutage(t *testing.T) {
 	run(t, func(t *testing.T, s *server) {
 		s.failFor(t.Context(), 300*time.Millisecond)

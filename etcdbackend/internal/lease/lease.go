@@ -61,9 +61,8 @@ func (l *Lease) Fresh() bool {
 	return l.Age() < min(l.TTL/100, maxFreshAge)
 }
 
-// reusable reports whether the lease has as much time left as that of a lock which is renewed. It
-// saves the system call that would reveal a suspend, because Fresh decides whether the lease is trusted.
-func (l *Lease) reusable() bool { return time.Since(l.Start()) < l.TTL/3 }
+// reusable reports whether the lease has as much time left as that of a lock which is renewed.
+func (l *Lease) reusable() bool { return l.Age() < l.TTL/3 }
 
 // advance moves Start forward. Renewals can be confirmed in any order.
 func (l *Lease) advance(start clock.Reading) {

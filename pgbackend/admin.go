@@ -29,7 +29,7 @@ const (
 )
 
 var (
-	errHandoff   = errors.New("the lock is passing to a waiter: try again")
+	errHandoff   = errors.New("the lock is being handed over to a waiter: try again")
 	errStillHeld = errors.New("the holder did not respond")
 	errAmbiguous = errors.New("two locks on the session have matching token markers: try again when one is released")
 

@@ -33,7 +33,7 @@ func (b *Backend) Acquire(ctx context.Context, req locker.Request) (lease locker
 			return err
 		}
 		b.subs.granted(ctx, req.ID)
-		b.granted.keep(req.ID, g.Until)
+		b.granted.keep(req.Key, req.ID, g.Until)
 		lease = locker.Lease{
 			Key: req.Key, ID: req.ID, Holder: req.Holder, Token: g.Token, TTL: g.TTL,
 			Start: g.start(), State: &leaseState{owner: b},
@@ -84,7 +84,7 @@ func (b *Backend) submit(ctx context.Context, req locker.Request) (s *state, err
 		case b.finished.Has(req.ID):
 			return errWithdrawn
 		case t.heldBy(req.ID):
-		case b.granted.has(req.ID):
+		case b.granted.has(req.Key, req.ID):
 			return errWithdrawn
 		case t.admits(e) && len(t.Queue) == 0:
 			return t.grant(ctx, e)

@@ -22,7 +22,7 @@ func (b *Backend) Extend(ctx context.Context, lease locker.Lease) (locker.Lease,
 				return locker.ErrLost
 			}
 			lease.Start = t.renew(lease.ID, lease.TTL)
-			t.onCommit = func() { b.granted.keep(lease.ID, t.now+lease.TTL) }
+			t.onCommit = func() { b.granted.keep(lease.Key, lease.ID, t.now+lease.TTL) }
 			return nil
 		})
 	})

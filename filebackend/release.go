@@ -43,7 +43,7 @@ func (b *Backend) release(ctx context.Context, lease locker.Lease) error {
 		}
 		t.onCommit = func() {
 			b.finished.Add(lease.ID)
-			b.granted.forget(lease.ID)
+			b.granted.forget(lease.Key, lease.ID)
 		}
 		return nil
 	})

@@ -56,7 +56,7 @@ func (b *Backend) transfer(ctx context.Context, from locker.Lease, to locker.Req
 			keep = max(keep, g.Until-t.now)
 			t.notify = append(t.notify, g.entry)
 		}
-		t.onCommit = func() { b.granted.keep(from.ID, t.now+backend.FinishedFor) }
+		t.onCommit = func() { b.granted.keep(from.Key, from.ID, t.now+backend.FinishedFor) }
 		g.entry = e
 		lease.Start = t.renew(to.ID, keep)
 		if len(t.Queue) > 0 {

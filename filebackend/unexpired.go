@@ -11,33 +11,37 @@ import (
 // request must not be granted again. The zero value is ready, and is safe for concurrent use.
 type unexpired struct {
 	mu      sync.Mutex
-	until   map[string]time.Duration // on the boot clock, by request ID
-	pruneAt int                      // the size at which expired entries are removed
+	until   map[requestKey]time.Duration // on the boot clock
+	pruneAt int                          // the size at which expired entries are removed
 }
 
+// requestKey identifies a request. A caller may use one ID for several keys.
+type requestKey struct{ key, id string }
+
 // keep remembers the request until at least the given time.
-func (u *unexpired) keep(id string, until time.Duration) {
+func (u *unexpired) keep(key, id string, until time.Duration) {
 	u.mu.Lock()
 	defer u.mu.Unlock()
 	now := bootNow()
 	if u.until == nil {
-		u.until = make(map[string]time.Duration)
+		u.until = make(map[requestKey]time.Duration)
 	}
 	if len(u.until) >= u.pruneAt {
-		maps.DeleteFunc(u.until, func(_ string, end time.Duration) bool { return end <= now })
+		maps.DeleteFunc(u.until, func(_ requestKey, end time.Duration) bool { return end <= now })
 		u.pruneAt = 2*len(u.until) + 1
 	}
-	u.until[id] = max(u.until[id], until)
+	request := requestKey{key, id}
+	u.until[request] = max(u.until[request], until)
 }
 
-func (u *unexpired) has(id string) bool {
+func (u *unexpired) has(key, id string) bool {
 	u.mu.Lock()
 	defer u.mu.Unlock()
-	return u.until[id] > bootNow()
+	return u.until[requestKey{key, id}] > bootNow()
 }
 
-func (u *unexpired) forget(id string) {
+func (u *unexpired) forget(key, id string) {
 	u.mu.Lock()
 	defer u.mu.Unlock()
-	delete(u.until, id)
+	delete(u.until, requestKey{key, id})
 }

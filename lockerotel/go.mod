@@ -3,7 +3,7 @@ module github.com/locker/locker/lockerotel
 go 1.26.0
 
 require (
-	github.com/locker/locker v0.0.0-20261229101317-f04732bfeca8
+	github.com/locker/locker v0.0.0-20261229175647-631913d3eba7
 	go.opentelemetry.io/otel v1.48.0
 	go.opentelemetry.io/otel/metric v1.48.0
 	go.opentelemetry.io/otel/sdk v1.48.0

@@ -193,8 +193,9 @@ func (tr trial) lateCalls(ctx context.Context) error {
 		}
 		times = append(times, time.Since(began))
 	}
-	if err := errors.Join(tr.want.check(slices.Min(times), 0), tr.want.check(slices.Max(times), tr.slack)); err != nil {
-		return err
+	// A call can end sooner, if it shares a connection attempt that is about to time out.
+	if err := tr.want.check(slices.Max(times), tr.slack); err != nil {
+		return fmt.Errorf("the slowest of %v: %w", times, err)
 	}
 
 	tr.Heal()

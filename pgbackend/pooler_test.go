@@ -259,6 +259,18 @@ func TestNoPipeliningBehindPooler(t *testing.T) {
 	}
 }
 
+// Without pipelining, a statement that only spares need would delay each new session.
+func TestPooledSessionDoesNotIdentifyItsServer(t *testing.T) {
+	t.Parallel()
+	l := tap(t, servertest.PgBouncer(t, start(t), "session").URL, func(_ *tapped, p []byte) ([]byte, error) {
+		if strings.Contains(string(p), "SELECT (extract(epoch FROM pg_postmaster_start_time())") {
+			t.Error("a session has asked when its server started")
+		}
+		return p, nil
+	})
+	cycle(t, l, 0)
+}
+
 func TestExhaustedPooler(t *testing.T) {
 	servertest.Long(t)
 	t.Parallel()

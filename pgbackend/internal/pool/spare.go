@@ -76,7 +76,10 @@ func (p *Pool) dial(ctx context.Context, t query.Timeout) (*session.Session, err
 	}
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	p.server = s.Send(selectServer)
+	// Behind a pooler the statement costs a round trip, and only a direct session can become a spare.
+	if hadDirect := p.server != nil; hadDirect || !s.Pooled() {
+		p.server = s.Send(selectServer)
+	}
 	return s, nil
 }
 

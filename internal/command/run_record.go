@@ -50,7 +50,7 @@ func (j *job) runRecorded(ctx context.Context, client *locker.Client) {
 		j.announce(run)
 		err := j.step(ctx, run, j.runProgram)
 		finished = err == nil
-		if finished { // an outage holds up the record of a success until ctx or the lock ends
+		if finished { // in an outage, a signal limits the retries of the record to a minute in all
 			stopSignals = afterTermination(func() { interrupt(nil) })
 		}
 		return err

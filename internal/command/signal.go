@@ -5,6 +5,7 @@ import (
 	"errors"
 	"os"
 	"os/signal"
+	"slices"
 	"syscall"
 	"time"
 
@@ -54,10 +55,11 @@ func (j *job) handleSignals(interrupt func(error)) (stop func()) {
 	})
 }
 
-// afterTermination calls f if SIGINT or SIGTERM arrives before stop. Unlike handleSignals, it leaves
-// the signal in the job's queue, where it still limits the release.
+// afterTermination calls f if SIGHUP, SIGINT or SIGTERM arrives before stop. Unlike handleSignals, it
+// leaves the signal in the job's queue, where it still limits the release.
 func afterTermination(f func()) (stop func()) {
-	ctx, cancel := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
+	unlessIgnored := slices.DeleteFunc([]os.Signal{syscall.SIGHUP, os.Interrupt}, signal.Ignored) // as under nohup
+	ctx, cancel := signal.NotifyContext(context.Background(), append(unlessIgnored, syscall.SIGTERM)...)
 	unregister := context.AfterFunc(ctx, f)
 	return func() {
 		unregister()

@@ -3,6 +3,8 @@
 package command
 
 import (
+	"os"
+	"os/signal"
 	"path/filepath"
 	"sync"
 	"syscall"
@@ -11,6 +13,25 @@ import (
 
 	"github.com/locker/locker/internal/servertest"
 )
+
+// It signals the test's own process, so it must not run in parallel.
+func TestAfterTermination(t *testing.T) {
+	for _, s := range []syscall.Signal{syscall.SIGHUP, syscall.SIGINT, syscall.SIGTERM} {
+		queue := make(chan os.Signal, 1)
+		signal.Notify(queue, s)
+		called := make(chan struct{})
+		stop := afterTermination(func() { close(called) })
+		signalTo(t, os.Getpid(), s)
+		<-queue // the job still gets the signal
+		select {
+		case <-called:
+		case <-time.After(5 * time.Second):
+			t.Errorf("%v was missed", s)
+		}
+		stop()
+		signal.Stop(queue)
+	}
+}
 
 // Docker kills a container ten seconds after SIGTERM.
 func TestSignalLimitsTheRelease(t *testing.T) {

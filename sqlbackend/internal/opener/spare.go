@@ -18,7 +18,7 @@ const refusalLifetime = 250 * time.Millisecond
 //
 // The pool closes connections on timers, but after a change of password, or on a full server, it
 // cannot replace them. The spare is used only then. Its server's name may have moved long ago, so it
-// needs a recent refusal for each statement, and never stays in the pool.
+// is lent only after a recent refusal, and for one statement at a time.
 type spareConnector struct {
 	Connector
 

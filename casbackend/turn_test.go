@@ -162,11 +162,23 @@ func TestWaiterThatIsTooSlowPostsAtOnce(t *testing.T) {
 	})
 }
 
+// winnerFirst replies to the winner of a race before its losers. In the other order a Backend cannot
+// know yet that it has beaten itself, and may write a needless notice.
+type winnerFirst struct{ Store }
+
+func (w winnerFirst) Put(ctx context.Context, key string, old Version, rec Record) (Version, error) {
+	version, err := w.Store.Put(ctx, key, old, rec)
+	if errors.Is(err, ErrConflict) {
+		time.Sleep(time.Microsecond)
+	}
+	return version, err
+}
+
 func TestCallsOfOneBackendPostNoNotice(t *testing.T) {
 	for _, hold := range []time.Duration{0, 20 * time.Millisecond} {
 		run(t, func(f fixture) {
 			store := &distant{Store: f.store, delay: 20 * time.Millisecond}
-			b := f.open(store)
+			b := f.open(winnerFirst{store})
 			var calls sync.WaitGroup
 			for range 3 {
 				calls.Go(func() {

@@ -3,7 +3,7 @@ module github.com/locker/locker/lockerotel
 go 1.26.0
 
 require (
-	github.com/locker/locker v0.0.0-20261229175647-631913d3eba7
+	github.com/locker/locker v0.0.0-20261229201515-15b6dbc4a3f9
 	go.opentelemetry.io/otel v1.48.0
 	go.opentelemetry.io/otel/metric v1.48.0
 	go.opentelemetry.io/otel/sdk v1.48.0

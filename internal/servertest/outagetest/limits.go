@@ -35,6 +35,8 @@ var (
 	shortRetries = span{4, 5}
 )
 
+const advisoryLocks = "Advisory locks"
+
 // rows has the limits of each kind of backend.
 var rows = map[string]struct{ silent, refusing limits }{
 	"Redis, Redlock": {
@@ -53,7 +55,7 @@ var rows = map[string]struct{ silent, refusing limits }{
 		limits{silentAcquire, span{9.5, 11}, silentRelease, span{9.5, 11}, lateSilent},
 		limits{promptly, promptly, shortRetries, promptly, lateRefused},
 	},
-	"Advisory locks": {
+	advisoryLocks: {
 		limits{silentAcquire, span{9.5, 12}, span{9.5, 15}, span{3, 14}, lateSilent},
 		limits{promptly, span{0, 11}, span{0, 15}, promptly, lateRefused},
 	},

@@ -34,6 +34,7 @@ type Row struct {
 // A trial is one call that meets an outage.
 type trial struct {
 	Subject
+	row   string // a key of rows
 	slack time.Duration
 	key   string
 	fault func()
@@ -53,7 +54,7 @@ func (r Row) Verify(t *testing.T, open func() Subject) {
 			return
 		}
 		s := open()
-		tr, state := trial{Subject: s, slack: r.Slack, key: rand.Text(), fault: s.Refuse, want: want}, "refusing"
+		tr, state := trial{Subject: s, row: r.Name, slack: r.Slack, key: rand.Text(), fault: s.Refuse, want: want}, "refusing"
 		if silent {
 			tr.fault, state = s.Freeze, "silent"
 		}
@@ -193,9 +194,12 @@ func (tr trial) lateCalls(ctx context.Context) error {
 		}
 		times = append(times, time.Since(began))
 	}
-	// A call can end sooner, if it shares a connection attempt that is about to time out.
-	if err := tr.want.check(slices.Max(times), tr.slack); err != nil {
-		return fmt.Errorf("the slowest of %v: %w", times, err)
+	fastest := tr.want
+	if tr.row == advisoryLocks { // a call can share the probe's dial, just before that times out
+		fastest.least = 0
+	}
+	if err := errors.Join(fastest.check(slices.Min(times), 0), tr.want.check(slices.Max(times), tr.slack)); err != nil {
+		return fmt.Errorf("of %v: %w", times, err)
 	}
 
 	tr.Heal()

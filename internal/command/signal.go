@@ -5,7 +5,6 @@ import (
 	"errors"
 	"os"
 	"os/signal"
-	"slices"
 	"syscall"
 	"time"
 
@@ -58,8 +57,13 @@ func (j *job) handleSignals(interrupt func(error)) (stop func()) {
 // afterTermination calls f if SIGHUP, SIGINT or SIGTERM arrives before stop. Unlike handleSignals, it
 // leaves the signal in the job's queue, where it still limits the release.
 func afterTermination(f func()) (stop func()) {
-	unlessIgnored := slices.DeleteFunc([]os.Signal{syscall.SIGHUP, os.Interrupt}, signal.Ignored) // as under nohup
-	ctx, cancel := signal.NotifyContext(context.Background(), append(unlessIgnored, syscall.SIGTERM)...)
+	signals := []os.Signal{syscall.SIGTERM}
+	for _, s := range []os.Signal{syscall.SIGHUP, os.Interrupt} {
+		if !signal.Ignored(s) { // nohup ignores the first, and a shell's background job the second
+			signals = append(signals, s)
+		}
+	}
+	ctx, cancel := signal.NotifyContext(context.Background(), signals...)
 	unregister := context.AfterFunc(ctx, f)
 	return func() {
 		unregister()

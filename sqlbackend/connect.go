@@ -26,7 +26,7 @@ func (p *pool) connect(ctx context.Context) (*sql.Conn, error) {
 	ctx, cancel := context.WithTimeout(ctx, outage.Pause)
 	defer cancel()
 	for {
-		conn, err := p.db.Conn(ctx)
+		conn, err := p.borrow(ctx)
 		switch {
 		case err == nil:
 			p.hasConnected.Store(true)

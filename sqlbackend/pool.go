@@ -41,6 +41,7 @@ type pool struct {
 	maySetLevel    atomic.Bool // see atReadCommitted
 	hasConnected   atomic.Bool // see connect
 	borrowing      sync.Mutex  // see borrowOpen
+	shortage       shortage    // see blame
 
 	mu      sync.Mutex
 	sent    map[*flight]time.Time // when each was sent, or last seen on the server
@@ -223,7 +224,7 @@ func run[T any](ctx context.Context, p *pool, priority priority, send func(sessi
 		if !unknown {
 			err = backend.Refused(err)
 		}
-		return result, err
+		return result, p.blame(err)
 	}
 }
 

@@ -1,0 +1,132 @@
+package sqlbackend
+
+import (
+	"context"
+	"database/sql"
+	"errors"
+	"sync"
+	"time"
+
+	"github.com/locker/locker"
+	"github.com/locker/locker/internal/backend"
+	"github.com/locker/locker/internal/backend/pgerr"
+	"github.com/locker/locker/internal/pace"
+)
+
+// unserved is for a *sql.DB that keeps no connections. It probably takes them from another pool, such as
+// a pgxpool.Pool, whose state cannot be seen.
+const unserved = "no connection in time: the application's pool is full, or it cannot connect"
+
+// shortage is the evidence that calls are waiting for the application's pool, and not for the server.
+type shortage struct {
+	mu        sync.Mutex
+	foundFull bool      // the latest request for a connection had to wait for one that was in use
+	foundIdle bool      // some request has found an idle connection; see unserved
+	since     time.Time // when the requests that have had no result began; zero if there are none
+}
+
+func isFull(stats sql.DBStats) bool {
+	return stats.MaxOpenConnections > 0 && stats.InUse >= stats.MaxOpenConnections
+}
+
+// borrow is p.db.Conn, and notes a shortage in the application's pool.
+func (p *pool) borrow(ctx context.Context) (*sql.Conn, error) {
+	if p.owned {
+		return p.db.Conn(ctx)
+	}
+	return p.shortage.watch(ctx, p.db)
+}
+
+func (s *shortage) watch(ctx context.Context, db *sql.DB) (*sql.Conn, error) {
+	stats := db.Stats()
+	s.mu.Lock()
+	s.foundFull = isFull(stats)
+	s.foundIdle = s.foundIdle || stats.Idle > 0
+	if s.since.IsZero() {
+		s.since = time.Now()
+	}
+	s.mu.Unlock()
+
+	conn, err := db.Conn(ctx)
+	if !errors.Is(err, context.DeadlineExceeded) {
+		s.mu.Lock()
+		s.since = time.Time{}
+		s.mu.Unlock()
+	}
+	return conn, err
+}
+
+// cause describes the shortage. It returns "" if there is none.
+func (s *shortage) cause(stats sql.DBStats) string {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	waitedLong := !s.since.IsZero() && time.Since(s.since) > pace.Silence
+	switch {
+	case s.foundFull && isFull(stats):
+		return backend.FullPool(stats.MaxOpenConnections)
+	case waitedLong && !s.foundIdle:
+		return unserved
+	}
+	return ""
+}
+
+// blame names the application's pool in the error of a call that it has kept waiting. A statement that
+// is overdue shows that the server is slow, and a full pool may then be only the consequence.
+func (p *pool) blame(err error) error {
+	if p.owned || !backend.MayLackConnection(err) {
+		return err
+	}
+	namesCause := classify(err) != pgerr.Other
+	if namesCause || len(p.late()) > 0 {
+		return err
+	}
+	if cause := p.shortage.cause(p.db.Stats()); cause != "" {
+		return backend.Reword(err, cause)
+	}
+	return err
+}
+
+// In the following calls, casbackend replaces the pool's error when one of its time limits passes.
+
+// Acquire implements [locker.Locker].
+func (b *Backend) Acquire(ctx context.Context, req locker.Request) (locker.Lease, error) {
+	lease, err := b.Backend.Acquire(ctx, req)
+	return lease, b.store.pool.blame(err)
+}
+
+// Extend implements [locker.Locker].
+func (b *Backend) Extend(ctx context.Context, lease locker.Lease) (locker.Lease, error) {
+	lease, err := b.Backend.Extend(ctx, lease)
+	return lease, b.store.pool.blame(err)
+}
+
+// ExtendBatch implements [locker.BatchExtender].
+func (b *Backend) ExtendBatch(ctx context.Context, leases []locker.Lease) []locker.ExtendResult {
+	results := b.Backend.ExtendBatch(ctx, leases)
+	for i := range results {
+		results[i].Err = b.store.pool.blame(results[i].Err)
+	}
+	return results
+}
+
+// Release implements [locker.Locker].
+func (b *Backend) Release(ctx context.Context, lease locker.Lease) error {
+	return b.store.pool.blame(b.Backend.Release(ctx, lease))
+}
+
+// Transfer implements [locker.Transferer].
+func (b *Backend) Transfer(ctx context.Context, from locker.Lease, to locker.Request) (locker.Lease, error) {
+	lease, err := b.Backend.Transfer(ctx, from, to)
+	return lease, b.store.pool.blame(err)
+}
+
+// Inspect implements [locker.Inspector]. The number of waiters is unknown.
+func (b *Backend) Inspect(ctx context.Context, key string) (locker.Holding, error) {
+	holding, err := b.Backend.Inspect(ctx, key)
+	return holding, b.store.pool.blame(err)
+}
+
+// Break implements [locker.Breaker]. The holder notices at its next renewal.
+func (b *Backend) Break(ctx context.Context, held locker.Holding) error {
+	return b.store.pool.blame(b.Backend.Break(ctx, held))
+}

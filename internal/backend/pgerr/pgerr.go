@@ -63,10 +63,11 @@ type serverError interface {
 	SQLState() string
 }
 
-// Code returns the SQLSTATE of an error that the server sent, or "".
+// Code returns the SQLSTATE of an error that the server sent, or "". It restores one that PgBouncer has
+// replaced; see serverCode.
 func Code(err error) string {
 	if e, ok := errors.AsType[serverError](err); ok {
-		return e.SQLState()
+		return serverCode(e)
 	}
 	return ""
 }
@@ -77,7 +78,7 @@ func Classify(err error) Kind {
 	if !ok || len(reply.SQLState()) != 5 {
 		return Network(err)
 	}
-	code := reply.SQLState()
+	code := serverCode(reply)
 	switch {
 	case code == protocolViolation: // unlike the rest of its class, it need not be an outage
 		return proxyKind(reply)

@@ -9,6 +9,33 @@ const (
 	anyCode           = ""
 )
 
+// relayedRefusals lists PostgreSQL's reasons to refuse a login for now, with their own SQLSTATEs. The
+// messages are from postmaster.c, proc.c, postinit.c and miscinit.c, and follow the driver's prefix.
+var relayedRefusals = []struct {
+	code    string
+	message *regexp.Regexp
+}{
+	// It is starting up, shutting down, in recovery mode, or not (yet) accepting connections.
+	{"57P03", regexp.MustCompile(`^\w+: the database system is `)},
+	{"53300", regexp.MustCompile(`^\w+: (sorry, too many clients|remaining connection slots are reserved)`)},
+	{"53300", regexp.MustCompile(`^\w+: too many connections for (role|database) `)},
+	{"53200", regexp.MustCompile(`^\w+: out of (shared )?memory`)},
+}
+
+// serverCode returns the SQLSTATE that the server has given to err. Until its first login has
+// succeeded, PgBouncer before 1.20 passes on the server's refusal under a code of its own.
+func serverCode(err serverError) string {
+	if err.SQLState() != protocolViolation {
+		return err.SQLState()
+	}
+	for _, refusal := range relayedRefusals {
+		if refusal.message.MatchString(err.Error()) {
+			return refusal.code
+		}
+	}
+	return protocolViolation
+}
+
 // proxyOutages lists what proxies send while they cannot reach a server or have no room. An entry is
 // Busy only if the proxy cannot have forwarded the statement. The first match counts.
 var proxyOutages = []struct {

@@ -4,13 +4,16 @@ import (
 	"bufio"
 	"fmt"
 	"net"
+	"slices"
 	"strings"
+	"sync"
 	"sync/atomic"
 	"testing"
 	"time"
 
 	"github.com/locker/locker"
 	"github.com/locker/locker/internal/servertest"
+	"github.com/locker/locker/redisbackend"
 )
 
 // sentinelReport is what a mockSentinel says about the primary.
@@ -209,4 +212,86 @@ func TestKeepsPrimaryAgainstMistakenSentinels(t *testing.T) {
 			}
 		})
 	}
+}
+
+// balancer returns one address that passes each connection to the next of the Sentinels, and a function
+// that closes its connections.
+func balancer(t *testing.T, sentinels []*mockSentinel) (addr string, reset func()) {
+	t.Helper()
+	var accepted atomic.Int32
+	var conns sync.Map
+	addr = fake(t, func(conn net.Conn) {
+		conns.Store(conn, nil)
+		sentinels[int(accepted.Add(1))%len(sentinels)].serve(conn)
+	})
+	return addr, func() {
+		for conn := range conns.Range {
+			_ = conn.(net.Conn).Close()
+		}
+	}
+}
+
+// The URL has one address for all Sentinels. Their reports have gone back to a former primary.
+func TestOneAddressForAllSentinels(t *testing.T) {
+	servertest.Long(t)
+	t.Parallel()
+	misled := func(t *testing.T) (l *redisbackend.Backend, sentinels []*mockSentinel, older, newer sentinelReport) {
+		t.Helper()
+		older, newer = sentinelReport{start(t), 0}, sentinelReport{start(t), 1}
+		sentinels, _ = mockSentinels(t, newer)
+		for _, s := range sentinels {
+			s.peers.Store(2)
+		}
+		addr, reset := balancer(t, sentinels)
+		l = open(t, "redis+sentinel://"+addr+"/main")
+		acquire(t, open(t, older.primary.URL), try("only on the older primary"))
+		for _, s := range sentinels {
+			s.report.Store(&older)
+		}
+		reset()
+		servertest.Eventually(t, "the client follows the older report", func() bool { return usesOlder(t, l) })
+		return l, sentinels, older, newer
+	}
+
+	t.Run("all agree on the newer one again", func(t *testing.T) {
+		t.Parallel()
+		l, sentinels, older, newer := misled(t)
+		for _, s := range sentinels {
+			s.report.Store(&newer)
+		}
+		makeReplica(t, older.primary, newer.primary)
+		var lease locker.Lease
+		servertest.Eventually(t, "a lock is granted again", func() bool {
+			var err error
+			lease, err = l.Acquire(t.Context(), try("k"))
+			return err == nil
+		})
+		wantHeldOn(t, newer.primary, lease)
+	})
+
+	t.Run("only the one that the client is connected to names the newer one", func(t *testing.T) {
+		t.Parallel()
+		l, sentinels, _, newer := misled(t)
+		for _, s := range sentinels {
+			s.queries.Store(0)
+		}
+		var connected int
+		servertest.Eventually(t, "a periodic survey", func() bool {
+			connected = slices.IndexFunc(sentinels, func(s *mockSentinel) bool { return s.queries.Load() > 0 })
+			return connected >= 0
+		})
+		sentinels[connected].report.Store(&newer)
+		for end := time.Now().Add(17 * time.Second); time.Now().Before(end); time.Sleep(200 * time.Millisecond) {
+			if !usesOlder(t, l) {
+				t.Fatal("the client has left the primary that the others name")
+			}
+		}
+	})
+}
+
+func usesOlder(t *testing.T, l *redisbackend.Backend) bool {
+	t.Helper()
+	holding, err := l.Inspect(t.Context(), "only on the older primary")
+	servertest.Must(t, err)
+	return holding.Token != 0
 }

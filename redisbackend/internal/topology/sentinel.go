@@ -41,6 +41,7 @@ const (
 type sentinel struct {
 	name      string
 	cfg       transport.Config // for the primary
+	login     transport.Config // for the Sentinels
 	sentinels []*transport.Node
 	replicas  int
 	gate      *backend.Gate
@@ -55,7 +56,7 @@ type sentinel struct {
 // OpenSentinel returns a Router for the primary with the given name.
 func OpenSentinel(ctx context.Context, primary, sentinels transport.Config, addrs []string, name string) (Router, error) {
 	s := &sentinel{
-		name: name, cfg: primary, sentinels: dialAll(sentinels, addrs),
+		name: name, cfg: primary, login: sentinels, sentinels: dialAll(sentinels, addrs),
 		gate: backend.NewGate(), refresh: make(refresher, 1), choice: newChoice(len(addrs)),
 	}
 	if err := s.reload(ctx); err != nil {
@@ -138,8 +139,12 @@ func (s *sentinel) survey(ctx context.Context, nodes []*transport.Node, heard ..
 		asking, cancel = context.WithTimeout(ctx, secondOpinionTimeout)
 		defer cancel()
 	}
+	ask := s.ask
+	if s.hearsAppeal() {
+		ask = s.askAfresh
+	}
 	replies, errs := transport.Survey[sentinelView]{
-		Ask: s.ask, Need: 1,
+		Ask: ask, Need: 1,
 		Enough: func(replies []sentinelView) bool {
 			majority, ok := majorityOf(slices.Concat(heard, replies), len(s.sentinels))
 			return ok && majority.epoch >= known
@@ -175,6 +180,20 @@ func (s *sentinel) challenger(views []sentinelView) (addr string, ok bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return s.choice.challenger(views)
+}
+
+func (s *sentinel) hearsAppeal() bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.choice.appealed && s.choice.disputed()
+}
+
+// askAfresh is ask on a new connection. Behind one address, that can reach any of the Sentinels, so a
+// single stale one does not get to speak for all.
+func (s *sentinel) askAfresh(ctx context.Context, n *transport.Node) (sentinelView, error) {
+	fresh := transport.Dial(s.login.At(n.Addr))
+	defer fresh.Abort()
+	return s.ask(ctx, fresh)
 }
 
 // isPrimary reports whether the server at addr replies in time, and does not say that it is a replica.

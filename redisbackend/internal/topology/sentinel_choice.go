@@ -38,12 +38,16 @@ type poll struct {
 //
 // A failover shows on one Sentinel first. So an announced one is followed at once, and a majority
 // has settleTime to catch up before it takes the choice back to a lower epoch.
+//
+// A URL can list too few Sentinels to ever show a majority, such as one address for all. What they
+// once said must then not stand for good; see [choice.appeals].
 type choice struct {
 	listed int // the number of Sentinels in the URL
 
 	configuration                        // empty until a Sentinel has replied
 	confirmed     bool                   // a majority has named primary
-	dissent       time.Time              // since when a majority has had a lower epoch; zero if it has not
+	dissent       time.Time              // since when a lower epoch or an appeal has won; zero if none has
+	appealed      bool                   // the latest survey was an appeal
 	outvoted      map[configuration]bool // those that have lost to a majority despite a higher epoch
 }
 
@@ -69,7 +73,7 @@ func (c *choice) challenger(views []sentinelView) (addr string, ok bool) {
 	beatsNewer := slices.ContainsFunc(views, func(view sentinelView) bool {
 		return view.epoch > winner.epoch && !c.outvoted[view.configuration]
 	})
-	return winner.primary, displacesChoice || beatsNewer
+	return winner.primary, displacesChoice || beatsNewer || c.appeals(views)
 }
 
 // tally updates the choice after a survey.
@@ -78,7 +82,9 @@ func (c *choice) tally(p poll, now time.Time) {
 		c.confirmed = false
 	}
 	winner, ok := c.winner(p.views)
-	mayBeLagging := winner.epoch < c.epoch && !p.demoted && !c.allRestarted(p.views)
+	c.appealed = c.appeals(p.views)
+	behind := winner.epoch < c.epoch && !c.allRestarted(p.views)
+	mayBeLagging := (behind || c.appealed) && !p.demoted
 	switch {
 	case !ok, winner.primary == p.refuted:
 		c.dissent = time.Time{}
@@ -95,10 +101,10 @@ func (c *choice) tally(p poll, now time.Time) {
 func (c *choice) disputed() bool { return !c.dissent.IsZero() }
 
 // winner returns the configuration of the majority. If all listed Sentinels have restarted, their
-// newest one counts as that, since none is left to speak for the choice.
+// newest one counts as that, since none is left to speak for the choice. So does an appeal.
 func (c *choice) winner(views []sentinelView) (_ configuration, ok bool) {
 	majority, ok := majorityOf(views, c.listed)
-	if !ok && c.allRestarted(views) {
+	if !ok && (c.allRestarted(views) || c.appeals(views)) {
 		return newestOf(views), true
 	}
 	return majority, ok
@@ -106,6 +112,22 @@ func (c *choice) winner(views []sentinelView) (_ configuration, ok bool) {
 
 func (c *choice) allRestarted(views []sentinelView) bool {
 	return len(views) == c.listed && newestOf(views).epoch < c.epoch
+}
+
+// appeals reports whether all listed Sentinels, without being a majority, name a configuration that
+// followNewest passes over. They may be a stale minority, or the choice may have come from one. So an
+// appeal wins only like a majority that lags: if it lasts, and its primary confirms that role.
+func (c *choice) appeals(views []sentinelView) bool {
+	if len(views) != c.listed {
+		return false
+	}
+	newest := newestOf(views)
+	unanimous := !slices.ContainsFunc(views, func(view sentinelView) bool { return view.primary != newest.primary })
+	announced := slices.ContainsFunc(views, func(view sentinelView) bool { return view.announced })
+	_, isMajority := majorityOf(views, c.listed)
+	lostVote := newest.epoch >= c.epoch && c.outvoted[newest]
+	losesTie := newest.epoch == c.epoch && newest.primary != c.primary && c.confirmed && !announced
+	return unanimous && !isMajority && (lostVote || losesTie)
 }
 
 // followMajority adopts winner, and remembers the newer configurations that it has beaten.

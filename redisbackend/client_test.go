@@ -248,3 +248,47 @@ func TestLeaseStartsAfterConnecting(t *testing.T) {
 		t.Error("the lease does not start after its new connection was dialed")
 	}
 }
+
+func TestFullPoolIsNamed(t *testing.T) {
+	t.Parallel()
+	server := start(t)
+	for _, timeout := range []time.Duration{time.Millisecond, time.Hour} {
+		client := redis.NewClient(&redis.Options{Addr: server.Addr, PoolSize: 1, PipelinePoolSize: -1, PoolTimeout: timeout})
+		l := onClient(t, client)
+		taken := client.Conn()
+		servertest.Must(t, taken.Ping(t.Context()).Err())
+		calls := []func(context.Context) error{
+			func(ctx context.Context) error { _, err := l.Acquire(ctx, try("k")); return err },
+			func(ctx context.Context) error { _, err := l.Inspect(ctx, "k"); return err },
+			func(ctx context.Context) error { _, err := l.ReadRecord(ctx, "k"); return err },
+			func(ctx context.Context) error { return redisbackend.NewGuard(client).Set(ctx, "k", nil, 1) },
+		}
+		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
+		transport.Each(calls, func(i int, call func(context.Context) error) {
+			err := call(ctx)
+			if !errors.Is(err, locker.ErrUnavailable) || !strings.Contains(err.Error(), "the application's pool is full (limit 1)") {
+				t.Errorf("call %d with PoolTimeout %v: got %v, want an outage that names the pool", i, timeout, err)
+			}
+		})
+		cancel()
+		_ = taken.Close()
+	}
+}
+
+// The application's commands hang on the server, and so fill its pool.
+func TestFrozenServerIsNotBlamedOnPool(t *testing.T) {
+	servertest.Long(t)
+	t.Parallel()
+	server := start(t)
+	client := redis.NewClient(&redis.Options{Addr: server.Addr, PoolSize: 1, PipelinePoolSize: -1})
+	l := onClient(t, client)
+	taken := client.Conn()
+	defer taken.Close()
+	servertest.Must(t, taken.Ping(t.Context()).Err())
+	servertest.Must(t, server.Pause(t.Context()))
+	defer func() { servertest.Must(t, server.Resume(t.Context())) }()
+	_, err := l.Acquire(t.Context(), try("k"))
+	if !errors.Is(err, locker.ErrUnavailable) || strings.Contains(err.Error(), "application's pool") {
+		t.Errorf("got %v, want an outage of the server", err)
+	}
+}

@@ -70,6 +70,7 @@ func (c *core) start(ctx context.Context, s servers) error {
 	c.servers = s
 	report, err := c.examine(ctx, c.examiner)
 	if err != nil {
+		err = c.blamePool(err)
 		c.close()
 		return err
 	}
@@ -141,7 +142,19 @@ func (c *core) wrap(ctx context.Context, op, key string, err error) error {
 	case ctx.Err() != nil && !errors.Is(err, ctx.Err()):
 		err = fmt.Errorf("%w: %w", ctx.Err(), err)
 	}
+	hasReserve := op == "extend" || op == "release" // they do not wait for the application's pool
+	if !hasReserve {
+		err = c.blamePool(err)
+	}
 	return backend.Wrap(c.caps.Backend, op, key, err)
+}
+
+// blamePool names the application's pool in err, if that has kept the call waiting.
+func (c *core) blamePool(err error) error {
+	if node, ok := c.servers.(interface{ BlamePool(error) error }); ok {
+		return node.BlamePool(err)
+	}
+	return err
 }
 
 func (c *core) close() {

@@ -49,7 +49,7 @@ func (g *Guard) run(ctx context.Context, key string, token uint64, args ...any) 
 	}
 	reply, err := guardScript().Run(ctx, g.client, []string{key}, append([]any{token}, args...)...).Slice()
 	if err != nil {
-		return nil, backend.Wrap(name, "guard", key, transport.Explain(err))
+		return nil, g.failure(key, err)
 	}
 	if script.Field[int64](reply, 0) == 0 {
 		return nil, fmt.Errorf("%w: %q has seen a token greater than %d", locker.ErrStaleToken, key, token)
@@ -68,7 +68,12 @@ func (g *Guard) Get(ctx context.Context, key string) (value []byte, token uint64
 		Token uint64 `redis:"token"`
 	}
 	if err := g.client.HMGet(ctx, key, "value", "token").Scan(&stored); err != nil {
-		return nil, 0, backend.Wrap(name, "guard", key, transport.Explain(err))
+		return nil, 0, g.failure(key, err)
 	}
 	return stored.Value, stored.Token, nil
+}
+
+// failure turns an error from go-redis into that of an exported method.
+func (g *Guard) failure(key string, err error) error {
+	return backend.Wrap(name, "guard", key, transport.BlamePool(g.client, transport.Explain(err)))
 }

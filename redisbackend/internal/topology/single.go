@@ -35,7 +35,6 @@ const failoverConnLifetime = time.Second
 // so renewals and releases have reserve connections.
 type shared struct {
 	Single
-	pool    *redis.Client
 	reserve *transport.Node
 }
 
@@ -50,7 +49,7 @@ func newShared(client redis.UniversalClient, pool *redis.Client, replicas int) s
 		cfg.Redis.ConnMaxLifetime = failoverConnLifetime
 		cfg.Redis.ConnMaxLifetimeJitter = 0
 	}
-	return shared{Single{borrowed}, pool, transport.Dial(cfg)}
+	return shared{Single{borrowed}, transport.Dial(cfg)}
 }
 
 func (s shared) Do(ctx context.Context, calls ...script.Call) []transport.Result {
@@ -62,17 +61,7 @@ func (s shared) Do(ctx context.Context, calls ...script.Call) []transport.Result
 }
 
 // blocked reports whether the application's client would delay a call.
-func (s shared) blocked() bool { return s.Hung() || s.exhausted() }
-
-// exhausted reports whether a command would have to wait for a connection.
-func (s shared) exhausted() bool {
-	opts, stats := s.pool.Options(), s.pool.PoolStats()
-	size := opts.PoolSize
-	if opts.MaxActiveConns > 0 {
-		size = min(size, opts.MaxActiveConns)
-	}
-	return stats.IdleConns == 0 && int(stats.TotalConns) >= size
-}
+func (s shared) blocked() bool { return s.Hung() || s.Exhausted() }
 
 func (s shared) Close() {
 	s.reserve.Close()

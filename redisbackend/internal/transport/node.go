@@ -71,9 +71,12 @@ func Dial(cfg Config) *Node {
 // Borrow returns a Node that uses the application's client, which cfg describes. It leaves the
 // application at least one connection, unless the pool has only one.
 func Borrow(client redis.UniversalClient, cfg Config) *Node {
+	limit := poolLimit(&cfg.Redis)
 	spare := max(1, cfg.Redis.PoolSize-1)
 	cfg.Redis.PoolSize = min(spare, width)
-	return newNode(client, cfg)
+	n := newNode(client, cfg)
+	n.pool.limit = limit
+	return n
 }
 
 func newNode(borrowed redis.UniversalClient, cfg Config) *Node {

@@ -3,6 +3,7 @@ package transport
 import (
 	"context"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/redis/go-redis/v9"
@@ -79,7 +80,11 @@ func (c *conn) mayBeForgotten(r *Request) bool {
 // borrowedPool gets past the stale connections in the application's pool. go-redis can neither
 // close them nor supply a new one on request. It only removes a connection on which a command fails.
 type borrowedPool struct {
-	node *Node
+	node  *Node
+	limit int // of the client's connections; 0 if unknown
+
+	foundFull    atomic.Bool // the latest batch had to wait for a connection
+	serverSilent atomic.Bool // the latest flush had no reply outside the pool either
 
 	mu     sync.Mutex
 	failed time.Time // when a new connection last failed too
@@ -129,6 +134,7 @@ func (p *borrowedPool) flushSilent() bool {
 	defer p.flushing.Unlock()
 	if time.Since(p.flushed) > flushValidity {
 		p.healthy = p.node.repliesAfresh()
+		p.serverSilent.Store(!p.healthy)
 		if p.healthy {
 			p.pingIdle()
 		}

@@ -40,6 +40,7 @@ func (c *conn) send(batch []*Request) (again []*Request, usable bool) {
 	ctx, cancel := c.node.limit(ctx, Timeout)
 	defer cancel()
 	if pool := c.node.pool; pool != nil {
+		pool.foundFull.Store(c.node.Exhausted())
 		// A caller with a short timeout tries again before this batch fails.
 		defer time.AfterFunc(pace.Silence, pool.flushSoon).Stop()
 	}

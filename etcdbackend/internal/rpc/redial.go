@@ -39,9 +39,18 @@ func (c *Conn) Redial(ctx context.Context) error {
 	if conn.GetState() != connectivity.TransientFailure {
 		return nil
 	}
-	began := c.redials.start(conn.ResetConnectBackoff)
+	began := c.redials.start(c.resetBackoff)
 	ctx, cancel := context.WithDeadline(ctx, began.Add(redialWait))
 	defer cancel()
 	conn.WaitForStateChange(ctx, connectivity.TransientFailure)
 	return c.Err()
+}
+
+// resetBackoff makes gRPC dial at once, if that can be done safely.
+func (c *Conn) resetBackoff() {
+	release, held := c.holdEndpoints()
+	defer release()
+	if held {
+		c.client.ActiveConnection().ResetConnectBackoff()
+	}
 }

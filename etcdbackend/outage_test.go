@@ -133,3 +133,30 @@ func TestFullDatabase(t *testing.T) {
 	must(t, b.Release(t.Context(), lease))
 	f.wantClean(b)
 }
+
+// A frozen server has closed nothing, and needs no certificate.
+func TestFrozenServerIsNotBlamedOnTLS(t *testing.T) {
+	servertest.Long(t)
+	t.Parallel()
+	for name, secure := range map[string]bool{"plain": false, "TLS": true} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			server := servertest.Etcd(t, servertest.EtcdOptions{Private: true, TLS: secure})
+			rawURL := server.URL
+			if secure {
+				rawURL += "?skip_verify=true"
+			}
+			b := open(t, rawURL)
+			must(t, server.Pause(t.Context()))
+			defer func() { must(t, server.Resume(t.Context())) }()
+			// The connection is given up after 5 s, and the next one 3 s later.
+			for end := time.Now().Add(12 * time.Second); time.Now().Before(end); {
+				err := errOf(b.Inspect(within(t, 2*time.Second), "k"))
+				wantUnavailable(t, err, "no reply")
+				if strings.Contains(err.Error(), "TLS") || strings.Contains(err.Error(), "server closed") {
+					t.Errorf("the wrong cause: %v", err)
+				}
+			}
+		})
+	}
+}

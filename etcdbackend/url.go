@@ -39,15 +39,23 @@ var redialBackoff = backoff.Config{
 }
 
 func init() {
-	locker.Register("etcd", openPlain)
-	locker.Register("etcds", open)
+	locker.Register("etcd", openWithAdvice)
+	locker.Register("etcds", openWithAdvice)
 }
 
-// openPlain is open for a URL without TLS. Only here can the lack of TLS explain a closed connection.
-func openPlain(ctx context.Context, cfg locker.Config) (locker.Locker, error) {
+// openWithAdvice is open with the advice that applies only until a URL has worked once.
+func openWithAdvice(ctx context.Context, cfg locker.Config) (locker.Locker, error) {
 	l, err := open(ctx, cfg)
-	if failure, ok := errors.AsType[*locker.Error](err); ok && rpc.ClosedByServer(err) {
+	failure, ok := errors.AsType[*locker.Error](err)
+	secure := cfg.URL.Scheme == "etcds"
+	switch {
+	case !ok:
+	case rpc.ClosedByServer(err) && !secure:
 		failure.Err = fmt.Errorf("%w (use etcds:// for a server with TLS)", failure.Err)
+	case rpc.Silent(err) && secure:
+		failure.Err = fmt.Errorf("%w (if etcd is healthy, the TLS handshake failed because the host or port is wrong)", failure.Err)
+	case rpc.Silent(err):
+		failure.Err = fmt.Errorf("%w (if etcd is healthy, there was no gRPC greeting because the host or port is wrong)", failure.Err)
 	}
 	return l, err
 }

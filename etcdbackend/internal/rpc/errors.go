@@ -87,6 +87,10 @@ var hints = []struct{ fragment, advice string }{
 	{"bad certificate", "the server requires a valid client certificate (URL parameters cert and key)"},
 	{"tls: expired certificate", "the client certificate has expired; renew the files of URL parameters cert and key"},
 	{"tls: unknown certificate", "the server does not trust the client certificate (URL parameters cert and key)"},
+	// It is the client that closes a connection on which the server stays silent.
+	{"handshake failed: context deadline exceeded", silentServer},
+	{"use of closed network connection", silentServer},
+	{"keepalive ping failed", silentServer},
 	{"authentication handshake failed", "TLS handshake failed; check host and port, or use etcd:// for a server without TLS"},
 	{"error reading server preface", "no gRPC greeting: " + closedByServer},
 	{"Error while dialing", "cannot connect; check hosts and ports"},
@@ -100,6 +104,11 @@ var hints = []struct{ fragment, advice string }{
 
 const closedByServer = "the server closed the connection; if this persists, check hosts and ports, " +
 	"and whether it requires TLS or a valid client certificate (URL parameters cert and key)"
+
+const silentServer = "no reply from the server, which may be frozen, overloaded or partitioned"
+
+// Silent reports whether [Explain] has put err down to a server that does not reply.
+func Silent(err error) bool { return strings.Contains(err.Error(), silentServer) }
 
 // ClosedByServer reports whether [Explain] has put err down to a connection that the server closed.
 func ClosedByServer(err error) bool { return strings.Contains(err.Error(), closedByServer) }

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"strings"
 	"time"
 
 	"github.com/locker/locker"
@@ -89,6 +90,7 @@ type Job struct {
 //   - [locker.ErrLost], if the lock was lost.
 //   - The error of the record's server. Work may then have succeeded, and may run again.
 func (j Job) Do(ctx context.Context, client *locker.Client) error {
+	j = j.clone()
 	r, err := j.prepare(client)
 	if err != nil {
 		return err
@@ -117,6 +119,7 @@ func (j Job) Do(ctx context.Context, client *locker.Client) error {
 // passed to [locker.Client.Lead]. It ignores Options and does not release the lock. Calls with one
 // lock must not overlap.
 func (j Job) DoLocked(ctx context.Context, client *locker.Client, lock *locker.Lock) error {
+	j = j.clone()
 	r, err := j.prepare(client)
 	if err != nil {
 		return err
@@ -136,6 +139,7 @@ func (j Job) DoLocked(ctx context.Context, client *locker.Client, lock *locker.L
 // Delete takes the lock and deletes the job's record, so that the next run is like the first.
 // It uses only Key, Options and Records.
 func (j Job) Delete(ctx context.Context, client *locker.Client) error {
+	j = j.clone()
 	store, err := j.store(client)
 	if err != nil {
 		return err
@@ -146,6 +150,13 @@ func (j Job) Delete(ctx context.Context, client *locker.Client) error {
 		}
 		return store.DeleteRecord(ctx, j.Key)
 	}, j.lockOptions()...)
+}
+
+// clone returns the job with copies of its strings. A store, a Run or an error may keep them after the
+// call, when a framework such as Fiber has overwritten the caller's.
+func (j Job) clone() Job {
+	j.Key, j.Period = strings.Clone(j.Key), strings.Clone(j.Period)
+	return j
 }
 
 // prepare validates the job and fixes its period.

@@ -24,7 +24,7 @@ func (j Job) PeriodAt(now time.Time) (string, error) {
 		return "", err
 	}
 	if j.length() == "" {
-		return j.Period, nil
+		return strings.Clone(j.Period), nil
 	}
 	return j.periodName(now), nil
 }

@@ -39,6 +39,7 @@ type Status struct {
 // A run whose process has died counts as running until its lock expires. If the backend is not a
 // [locker.Inspector], it counts as running until the next run begins.
 func (j Job) Status(ctx context.Context, client *locker.Client) (Status, error) {
+	j = j.clone()
 	store, err := j.store(client)
 	if err != nil {
 		return Status{}, err

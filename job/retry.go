@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/locker/locker"
+	"github.com/locker/locker/internal/locklog"
 	"github.com/locker/locker/internal/pace"
 )
 
@@ -16,6 +17,9 @@ const (
 	attemptTimeout = 5 * time.Second
 	retryTimeout   = time.Minute
 )
+
+// routineEvent is longer than an election or a pause that a lock with the default TTL survives.
+const routineEvent = 15 * time.Second
 
 // recordBackoff spaces the attempts to reach a record during an outage.
 var recordBackoff = pace.Backoff{Min: 100 * time.Millisecond, Max: 2 * time.Second}
@@ -31,7 +35,8 @@ func withoutRetries(ctx context.Context) context.Context {
 // when ctx is done or retryTimeout has passed.
 //
 // Once the work has succeeded, giving up would make it run again. Then retry goes on for retryTimeout
-// even if ctx is done, and beyond that during an outage until ctx is done.
+// even if ctx is done, and beyond that during an outage until ctx is done. It warns once if that
+// outlasts a routine event, because the key stays locked and nothing else shows why.
 func (r *runner) retry(ctx context.Context, access func(context.Context) error) error {
 	parent := ctx
 	if r.workDone {
@@ -40,7 +45,10 @@ func (r *runner) retry(ctx context.Context, access func(context.Context) error) 
 	limited, stop := context.WithTimeout(parent, retryTimeout)
 	defer stop()
 	var outage error
+	began, expiry := time.Now(), r.lock.Deadline()
+	mayWarn := r.workDone
 	for retry := 0; ; retry++ {
+		sent := time.Now()
 		attempt, cancel := context.WithTimeout(context.WithoutCancel(ctx), attemptTimeout)
 		err := access(attempt)
 		cancel()
@@ -54,6 +62,11 @@ func (r *runner) retry(ctx context.Context, access func(context.Context) error) 
 			return err
 		}
 		outage = err
+		if mayWarn && sent.After(routineUntil(err, began, expiry)) {
+			locklog.From(ctx).WarnContext(ctx, "the job has succeeded, but that cannot be recorded yet; "+
+				"the key stays locked during the retries, and the job may run again if they end", "key", r.job.Key, "error", err)
+			mayWarn = false
+		}
 		due := time.NewTimer(pace.Jitter(recordBackoff.Delay(retry))).C
 		unlimited := r.workDone && errors.Is(err, locker.ErrUnavailable)
 		if unlimited && r.await(ctx, due) {
@@ -63,6 +76,16 @@ func (r *runner) retry(ctx context.Context, access func(context.Context) error) 
 			return err
 		}
 	}
+}
+
+// routineUntil returns until when failures with err can be a routine event. A server that does not reply
+// may be paused, which is routine until the lock expires. Expiry is its deadline when the failures began.
+func routineUntil(err error, began, expiry time.Time) time.Time {
+	until := began.Add(routineEvent)
+	if errors.Is(err, context.DeadlineExceeded) && expiry.After(until) {
+		return expiry
+	}
+	return until
 }
 
 // await reports whether due fires before ctx is done or the lock ends.

@@ -3,7 +3,10 @@ package job_test
 import (
 	"context"
 	"errors"
+	"fmt"
 	"io/fs"
+	"log/slog"
+	"strings"
 	"testing"
 	"time"
 
@@ -114,6 +117,38 @@ func TestLongOutageEndsWithTheContextOrTheLock(t *testing.T) {
 				}
 				equal(t, "ErrUnavailable", errors.Is(j.Do(ctx, h.client), locker.ErrUnavailable), true)
 				equal(t, "time taken", time.Since(began), c.want)
+			})
+		})
+	}
+}
+
+func TestUnrecordedSuccessWarnsOnce(t *testing.T) {
+	full := fmt.Errorf("%w: out of memory", locker.ErrUnavailable)
+	for name, c := range map[string]struct {
+		err        error
+		ttl, lasts time.Duration
+		warnings   int
+	}{
+		"full":                     {full, 15 * time.Second, 10 * time.Minute, 1},
+		"full, with a long TTL":    {full, time.Hour, 20 * time.Second, 1},
+		"unknown error":            {errUnknown, 15 * time.Second, 40 * time.Second, 1},
+		"no reply beyond the TTL":  {context.DeadlineExceeded, time.Minute, 70 * time.Second, 1},
+		"election":                 {full, 15 * time.Second, 10 * time.Second, 0},
+		"election and a short TTL": {full, time.Second, 10 * time.Second, 0},
+		"pause within the TTL":     {context.DeadlineExceeded, time.Minute, 50 * time.Second, 0},
+	} {
+		t.Run(name, func(t *testing.T) {
+			onSite(t, func(t *testing.T, s *site) {
+				var log strings.Builder
+				s.do(job.Job{
+					Options: []locker.Option{locker.WithTTL(c.ttl), locker.WithLogger(slog.New(slog.NewTextHandler(&log, nil)))},
+					Work: func(context.Context, *job.Run) error {
+						s.host.failWrites(c.err, c.lasts)
+						return nil
+					},
+				}, nil)
+				equal(t, "warnings", strings.Count(log.String(), "\n"), c.warnings)
+				equal(t, "warnings with the cause", strings.Count(log.String(), c.err.Error()), c.warnings)
 			})
 		})
 	}

@@ -13,6 +13,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/redis/go-redis/v9"
+
 	"github.com/locker/locker"
 	"github.com/locker/locker/internal/servertest"
 	jobs "github.com/locker/locker/job"
@@ -312,5 +314,25 @@ CHECKPOINT    ??xxxxxxxxxxxxxxxxxxxxxxxxxxxxx…xxxxxxxxxxxxxxxxxxxxxxxxxxxxxxxx
 `
 	if got != want {
 		t.Errorf("got\n%s\nwant\n%s", got, want)
+	}
+}
+
+// A full Redis still renews the lock.
+func TestSuccessThatAFullServerRefusesWarns(t *testing.T) {
+	servertest.Long(t)
+	t.Parallel()
+	j, server := newRecorded(t), servertest.Redis(t, servertest.RedisOptions{Private: true})
+	admin := redis.NewClient(&redis.Options{Addr: server.Addr})
+	defer admin.Close()
+	s := j.start(`locker run --url ` + server.URL + ` --key k --record -c 'echo >begun; until [ -e full ]; do sleep 0.05; done' 2>said`)
+	j.await("begun")
+	servertest.Must(t, admin.ConfigSet(t.Context(), "maxmemory", "1").Err())
+	j.write("full", "")
+	time.Sleep(15 * time.Second) // a routine event
+	warning := j.await("said")
+	servertest.Must(t, admin.ConfigSet(t.Context(), "maxmemory", "0").Err())
+	s.ends(0, "")
+	if said := j.await("said"); said != warning || !strings.Contains(said, "cannot be recorded yet") || !strings.Contains(said, "maxmemory") {
+		t.Errorf("got %q, want one warning with the cause", said)
 	}
 }

@@ -48,7 +48,7 @@ func (s *state) lostRun(j Job) (w warning, lost bool) {
 	retried := j.At.Sub(skipped.At) < j.shortest()*3/4
 	switch {
 	case s.missesLocalPeriod(skipped) && localPeriodEnded && !onlyMoved:
-		return zoneWarning(skipped), true
+		return zoneWarning(skipped, j.At), true
 	case j.spansPeriod(succeeded, skipped.At, nearBoundary) && !retried:
 		return boundaryWarning(skipped, j.periodName(j.At)), true
 	}

@@ -142,7 +142,7 @@ func futureRun(now time.Time, runs ...Attempt) error {
 	return nil
 }
 
-const futureRemedy = "correct the clock that is wrong, and then force one run (Job.Force, or locker run --force)"
+const futureRemedy = "correct the clock that is wrong, and then force one run (Job.Force, or --force before --)"
 
 // isFuture reports whether a period is named after a time that has not come. A negative offset lets a
 // period begin that much earlier than its name says.
@@ -180,9 +180,14 @@ func isMistyped(period string, forced bool, length time.Duration, now time.Time)
 
 // blockedSchedule returns an error that matches ErrFuture if a mistyped date blocks the schedule. Unlike
 // checkClock it does not know the job's settings, so it allows for a schedule that always runs far ahead.
+//
+// A date that is mistyped by a few days leaves the same record as a schedule that works ahead. But such
+// a schedule never calls for the current period, so the first refusal of that tells them apart.
 func (s *state) blockedSchedule(now time.Time) error {
 	length, known := longestPeriod(s.Length)
-	if !known || !isMistyped(s.NewestPeriod, s.NewestForced, length, now) {
+	mistyped := known && isMistyped(s.NewestPeriod, s.NewestForced, length, now)
+	refusedARun := !s.DoubtfulSkip.IsZero() && isFuture(s.NewestPeriod, now, 0)
+	if !mistyped && !refusedARun {
 		return nil
 	}
 	alsoAhead := func(period string) bool { return period != s.NewestPeriod && isFuture(period, now, 0) }
@@ -190,7 +195,7 @@ func (s *state) blockedSchedule(now time.Time) error {
 		return nil
 	}
 	return fmt.Errorf("%w: the period %s has been run, so earlier ones are refused; "+
-		"to undo that, run the job once with --force and without --period, or with Job.Force", ErrFuture, s.NewestPeriod)
+		"to undo that, run the job once with Job.Force, or without --period and with --force before --", ErrFuture, s.NewestPeriod)
 }
 
 // forgetFuture removes the periods that checkClock objects to.

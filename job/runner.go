@@ -98,14 +98,17 @@ func (r *runner) newAttempt() Attempt {
 // skip ends a call whose period was not admitted, and warns if its work seems to be left undone.
 func (r *runner) skip(ctx context.Context, reason error) error {
 	if errors.Is(reason, ErrSucceeded) {
-		if r.state.DoubtfulSkip.IsZero() && r.state.doubtful(r.job) {
-			r.state.DoubtfulSkip = r.job.At.UTC()
-			_ = r.write(withoutRetries(ctx)) // only a warning depends on it
+		// With an offset, a period can begin long before its name. Status would take that note for a refusal.
+		if r.state.doubtful(r.job) && !isFuture(r.period, time.Now(), 0) {
+			r.noteSkip(ctx)
 		}
 		r.skipped = true
 		return r.job.fail(reason)
 	}
 	if err := r.state.checkClock(r.job, time.Now()); err != nil {
+		if r.job.length() != "" && r.period == r.job.periodName(time.Now()) {
+			r.noteSkip(ctx) // see blockedSchedule
+		}
 		return r.job.fail(err)
 	}
 	if r.needsRecovery() { // no run may be admitted for a long time
@@ -122,6 +125,14 @@ func (r *runner) skip(ctx context.Context, reason error) error {
 	}
 	r.skipped = true
 	return r.job.fail(reason)
+}
+
+// noteSkip records the call as the first doubtful skip since the last run, unless there is one.
+func (r *runner) noteSkip(ctx context.Context) {
+	if r.state.DoubtfulSkip.IsZero() {
+		r.state.DoubtfulSkip = r.job.At.UTC()
+		_ = r.write(withoutRetries(ctx)) // only a warning depends on it
+	}
 }
 
 func (r *runner) needsRecovery() bool {

@@ -57,7 +57,7 @@ type state struct {
 	LastFailure Attempt `json:"last_failure,omitzero"` // of work or of recovery
 	Failures    int     `json:"failures,omitzero"`     // since LastSuccess
 
-	DoubtfulSkip time.Time `json:"doubtful_skip,omitzero"` // the first since Last; see state.doubtful
+	DoubtfulSkip time.Time `json:"doubtful_skip,omitzero"` // the first since Last; see doubtful and blockedSchedule
 
 	periods
 	gaps

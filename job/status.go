@@ -29,8 +29,9 @@ type Status struct {
 	Unfinished, Missed []string
 	// Checkpoint is the saved checkpoint, if any.
 	Checkpoint []byte
-	// Err matches [ErrFuture] if Last or LastSuccess is from the future, or if a period far ahead has
-	// been run by mistake. The age of the last success then means nothing, so alert on Err too.
+	// Err matches [ErrFuture] if Last or LastSuccess is from the future, or if a period ahead has been
+	// run by mistake. That may show only once a call for the current period has been refused. The age of
+	// the last success then means nothing, so alert on Err too.
 	Err error
 }
 

@@ -398,18 +398,19 @@ func TestWorkerOfAShell(t *testing.T) {
 func TestNobodyBeforeTheUndo(t *testing.T) {
 	servertest.Long(t)
 	t.Parallel()
-	const ttl, grace = 3 * time.Second, 1500 * time.Millisecond // the test must thaw within the grace period
+	const ttl, grace = 6 * time.Second, 4 * time.Second // the test must thaw within the grace period
 	locks, work := lockFolder(t), t.TempDir()
 	begun, undoing, undone := filepath.Join(work, "begun"), filepath.Join(work, "undoing"), filepath.Join(work, "undone")
 	undo := "echo $LOCKER_REASON >" + undoing + "; sleep 1; echo 1 >" + undone
 	s := start(t, locks, "run", "--key", "job", "--ttl", ttl.String(), "--grace", grace.String(), "--on-lost", undo, "--",
-		"sh", "-c", `echo 1 >"$0"; exec sleep 100`, begun)
+		"sh", "-c", `trap 'echo 1 >"$0.stopping"; exit' TERM; sleep 100 & echo 1 >"$0"; wait`, begun)
 	exists(t, begun)
 	thaw := freeze(t, locks)
+	exists(t, begun+".stopping") // the undo begins only after several more scans of /proc
+	thaw()
+	run(t, locks, "run", "--key", "job", "--", "test", "-e", undone).ends(0, "")
 	if reason := exists(t, undoing); reason != "expiring" {
 		t.Errorf("the reason is %q", reason)
 	}
-	thaw()
-	run(t, locks, "run", "--key", "job", "--", "test", "-e", undone).ends(0, "")
 	s.ends(exitLost, "")
 }

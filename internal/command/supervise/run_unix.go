@@ -4,19 +4,23 @@ package supervise
 
 import (
 	"cmp"
+	"context"
 	"errors"
 	"runtime"
 	"slices"
+	"sync"
 	"syscall"
 	"time"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/locker/locker/internal/pace"
 )
 
 // Supported reports whether [Run] works on this system. It needs Unix process groups.
 const Supported = true
 
-// job is a running Command. Only the goroutine that called Run uses it.
+// job is a running Command. Only the goroutine that called Run changes it.
 type job struct {
 	Command
 	tree *tree
@@ -77,6 +81,8 @@ const maxPoll = 100 * time.Millisecond
 func (j *job) supervise() (unix.WaitStatus, error) {
 	changes := make(chan change)
 	go watchLeader(j.tree.leader, changes)
+	stops, endRelay := j.relayStop()
+	defer endRelay()
 	var (
 		last          change
 		poll          <-chan time.Time // set once the leader has exited
@@ -89,7 +95,7 @@ func (j *job) supervise() (unix.WaitStatus, error) {
 			j.tree.startWatchdog()
 		case s := <-j.Signals.queue:
 			j.forward(s.(syscall.Signal))
-		case left := <-j.Stop:
+		case left := <-stops:
 			j.stop(left)
 		case <-j.kill:
 			j.killAll()
@@ -110,6 +116,41 @@ func (j *job) supervise() (unix.WaitStatus, error) {
 			pause = min(2*pause, maxPoll)
 			poll = time.NewTimer(pause).C
 		}
+	}
+}
+
+// relayStop passes on the values of Stop until end is called. When the time that one allows is up, it
+// kills the known processes itself, because a scan can hold supervise up for seconds on a busy host.
+func (j *job) relayStop() (_ <-chan time.Duration, end func()) {
+	stops := make(chan time.Duration)
+	ctx, cancel := context.WithCancel(context.Background())
+	var running sync.WaitGroup
+	relay := func(left time.Duration) {
+		running.Go(func() {
+			if pace.Sleep(ctx, left) {
+				j.tree.killKnown()
+			}
+		})
+		running.Go(func() {
+			select {
+			case stops <- left:
+			case <-ctx.Done():
+			}
+		})
+	}
+	running.Go(func() {
+		for {
+			select {
+			case left := <-j.Stop:
+				relay(left)
+			case <-ctx.Done():
+				return
+			}
+		}
+	})
+	return stops, func() {
+		cancel()
+		running.Wait()
 	}
 }
 

@@ -5,6 +5,7 @@ package supervise
 import (
 	"os"
 	"slices"
+	"sync/atomic"
 	"syscall"
 
 	"golang.org/x/sys/unix"
@@ -24,6 +25,8 @@ type tree struct {
 	strangers  []processID // descendants from before the job, as after "tee log & exec locker"
 	frozen     []processID // stopped by freeze
 	watchdog   *watchdog
+
+	known atomic.Pointer[[]process] // the members at the latest scan; see killKnown
 }
 
 func newTree() *tree {
@@ -41,7 +44,15 @@ func (t *tree) start(path string, args []string, attributes *syscall.ProcAttr) (
 	defer t.mark.apply()()
 	// os.StartProcess would first fork an extra process to probe for pidfd support.
 	t.leader, _, err = syscall.StartProcess(path, args, attributes)
-	return err
+	if err != nil {
+		return err
+	}
+	var known []process
+	if leader, ok := readProcess(t.leader); ok && canListProcesses() {
+		known = append(known, leader)
+	}
+	t.known.Store(&known)
+	return nil
 }
 
 func (t *tree) startWatchdog() { t.watchdog = newWatchdog(t.leader, t.mark) }
@@ -80,7 +91,23 @@ func (t *tree) members() (found []process) {
 		}
 		delete(children, parent.pid)
 	}
+	t.known.Store(&found)
 	return found
+}
+
+// killKnown kills the members that the latest scan has found, and the leader's group if one of them is
+// still in it. It needs no scan, and is the only method that another goroutine may call.
+func (t *tree) killKnown() {
+	for _, p := range *t.known.Load() {
+		now, ok := readProcess(p.pid)
+		if !ok || now.processID != p.processID { // its number may have been reused
+			continue
+		}
+		if now.group == t.leader {
+			_ = unix.Kill(-t.leader, unix.SIGKILL)
+		}
+		_ = unix.Kill(p.pid, unix.SIGKILL)
+	}
 }
 
 // signalGroup signals the leader's group. Unlike a signal to each member, that also reaches a

@@ -34,6 +34,7 @@ type job struct {
 
 	recordEnv map[string]string // the variables that describe a recorded run
 	succeeded bool              // a success has been recorded, or may have been
+	failure   failureLimit      // limits the end of a recorded run that has not succeeded
 }
 
 func newJob(o runOptions) *job {
@@ -129,6 +130,7 @@ func (j *job) hold(ctx context.Context, client *locker.Client) error {
 		}
 		// Compensate before the release, so that nobody else starts first if renewals recover.
 		if lock := j.exit.expiring; lock != nil && j.valid() {
+			j.failure.cancel() // the script needs the renewals
 			j.compensate(lock.Key(), lock.Token(), "expiring")
 			compensated = true
 		}
@@ -143,6 +145,7 @@ func (j *job) hold(ctx context.Context, client *locker.Client) error {
 	}
 	endWait()
 	endRelease()
+	j.failure.cancel()
 	lost, isLost := errors.AsType[*locker.LostError](err)
 	if isLost && lost.Reason == locker.ReasonTaken {
 		defer j.freeRevoked(ctx, client)

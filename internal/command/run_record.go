@@ -42,7 +42,13 @@ func (j *job) checkRecords(ctx context.Context, l locker.Locker) error {
 func (j *job) runRecorded(ctx context.Context, client *locker.Client) {
 	ctx, interrupt := context.WithCancelCause(ctx)
 	defer interrupt(nil)
-	stopSignals := j.handleSignals(interrupt)
+	j.failure.backend = client.Locker()
+	onSignal := func(err error) {
+		j.failure.begin()
+		j.failure.enforce()
+		interrupt(err)
+	}
+	stopSignals := j.handleSignals(onSignal)
 	spec, finished := j.spec, false
 	spec.Key = j.key
 	spec.Work = func(ctx context.Context, run *jobs.Run) error {
@@ -58,7 +64,7 @@ func (j *job) runRecorded(ctx context.Context, client *locker.Client) {
 	if j.recovery != "" {
 		spec.Recover = func(ctx context.Context, run *jobs.Run) error {
 			stopSignals()
-			defer func() { stopSignals = j.handleSignals(interrupt) }()
+			defer func() { stopSignals = j.handleSignals(onSignal) }()
 			return j.step(ctx, run, func() { j.runRecovery(run.Previous) })
 		}
 	}
@@ -95,7 +101,7 @@ func (j *job) announce(run *jobs.Run) {
 			}
 			current, _ := j.spec.PeriodAt(time.Now()) // parsePeriods has validated the job
 			report("running the period %s, which has not begun; the schedule is blocked until then, "+
-				"unless you repeat the command with --period %s --force", run.Period, current)
+				"unless you repeat the command with --period %s --force, placed before --", run.Period, current)
 		}
 		if spansPeriods(j.spec, j.periodTime) {
 			warn("--period %s covers several periods; running only %s", j.periodTime, run.Period)
@@ -103,7 +109,7 @@ func (j *job) announce(run *jobs.Run) {
 	}
 	if j.spec.Force && len(run.Resume) > 0 && !j.spec.KeepCheckpoint {
 		warn("resuming %s from the checkpoint of an unfinished run; to start over, wait until this run has succeeded, "+
-			"and repeat the command with --period %s --force", run.Period, shellword.Quote(run.Period))
+			"and repeat the command with --period %s --force, placed before --", run.Period, shellword.Quote(run.Period))
 	}
 }
 
@@ -199,10 +205,20 @@ func (j *job) step(ctx context.Context, run *jobs.Run, runChild func()) error {
 	if err != nil {
 		return err
 	}
-	defer stop()
+	defer stop() // waits for a checkpoint that is being saved, which counts towards the failure's limit
 	j.recordEnv = recordVariables(run, socket)
 	runChild()
+	if err = j.stepResult(); err != nil {
+		j.failure.begin()
+		if j.exit.interrupt != nil {
+			j.failure.enforce()
+		}
+	}
+	return err
+}
 
+// stepResult returns nil if the child that has just exited has finished its work.
+func (j *job) stepResult() error {
 	for _, lock := range j.locks {
 		if err := lock.Err(); err != nil {
 			return err

@@ -6,6 +6,7 @@ import (
 	"os"
 	"os/signal"
 	"path/filepath"
+	"strings"
 	"sync"
 	"syscall"
 	"testing"
@@ -39,40 +40,69 @@ func TestSignalLimitsTheRelease(t *testing.T) {
 	t.Parallel()
 	var all sync.WaitGroup
 	for scheme, server := range map[string]func() *servertest.Server{
-		"redis":    func() *servertest.Server { return servertest.Redis(t, servertest.RedisOptions{Private: true}) },
-		"etcd":     func() *servertest.Server { return servertest.Etcd(t, servertest.EtcdOptions{Private: true}) },
-		"postgres": func() *servertest.Server { return servertest.Postgres(t, servertest.PostgresOptions{Private: true}) },
+		"mysql":          func() *servertest.Server { return servertest.MariaDB(t, servertest.MariaDBOptions{}) },
+		"postgres+table": func() *servertest.Server { return servertest.Postgres(t, servertest.PostgresOptions{Private: true}) },
+		"redis":          func() *servertest.Server { return servertest.Redis(t, servertest.RedisOptions{Private: true}) },
+		"etcd":           func() *servertest.Server { return servertest.Etcd(t, servertest.EtcdOptions{Private: true}) },
+		"postgres":       func() *servertest.Server { return servertest.Postgres(t, servertest.PostgresOptions{Private: true}) },
 	} {
 		s := server()
-		all.Go(func() { t.Run(scheme, func(t *testing.T) { testSignalLimitsTheRelease(t, s) }) })
+		_, address, _ := strings.Cut(s.URL, ":")
+		all.Go(func() { t.Run(scheme, func(t *testing.T) { testSignalLimitsTheRelease(t, s, scheme+":"+address) }) })
 	}
 	all.Wait()
 }
 
-func testSignalLimitsTheRelease(t *testing.T, server *servertest.Server) {
+func testSignalLimitsTheRelease(t *testing.T, server *servertest.Server, url string) {
 	dir := t.TempDir()
-	b := backend{T: t, url: server.URL}
-	begin := func(key, script string) *started {
+	b := backend{T: t, url: url}
+	begin := func(key, script string, flags ...string) *started {
 		began := filepath.Join(dir, key)
-		s := b.start("run", "--key", key, "-c", "echo >"+began+"; "+script)
+		s := b.start(append([]string{"run", "--key", key, "-c", "echo >" + began + "; " + script}, flags...)...)
 		exists(t, began)
 		return s
 	}
 	const finished = 3 // an exit code that must survive the signal
 	working := begin("working", "exec sleep 60")
-	releasing := begin("releasing", "trap 'exit 3' USR1; while :; do sleep 0.05; done")
+	const untilUSR1 = " USR1; while :; do sleep 0.05; done"
+	releasing := begin("releasing", "trap 'exit 3'"+untilUSR1)
+	recorded := begin("recorded", "exec sleep 60", "--record", "--ttl", "1m")
+	recording := begin("recording", "trap 'exit 3'"+untilUSR1, "--record", "--ttl", "1m")
+	saving := begin("saving", "trap '"+program+" checkpoint 1'"+untilUSR1, "--record", "--ttl", "1m")
+	succeeded := begin("succeeded", "trap 'exit 0'"+untilUSR1, "--record", "--ttl", "1m")
 
 	servertest.Must(t, server.Pause(t.Context()))
-	defer func() { servertest.Must(t, server.Resume(t.Context())) }()
+	resume := sync.OnceFunc(func() { servertest.Must(t, server.Resume(t.Context())) })
+	defer resume()
 	began := time.Now()
 	signalTo(t, working.Process.Pid, syscall.SIGTERM)
-	signalTo(t, releasing.Process.Pid, syscall.SIGUSR1)
+	signalTo(t, recorded.Process.Pid, syscall.SIGTERM)
+	later := []*started{releasing, recording, saving, succeeded}
+	for _, s := range later {
+		signalTo(t, s.Process.Pid, syscall.SIGUSR1)
+	}
 	time.Sleep(2 * time.Second)
-	signalTo(t, releasing.Process.Pid, syscall.SIGTERM)
+	for _, s := range later {
+		signalTo(t, s.Process.Pid, syscall.SIGTERM)
+	}
 
 	working.ends(128+int(syscall.SIGTERM), "release not confirmed")
 	releasing.ends(finished, "release not confirmed")
 	if took := time.Since(began); took < releaseAfterSignal || took > 8*time.Second {
 		t.Errorf("the runs ended after %v, want about %v", took, releaseAfterSignal)
 	}
+
+	recorded.ends(128+int(syscall.SIGTERM), "release not confirmed")
+	recording.ends(finished, "release not confirmed")
+	if took := time.Since(began); took >= 10*time.Second {
+		t.Errorf("the runs with a record ended after %v", took)
+	}
+	saving.ends(128+int(syscall.SIGTERM), "release not confirmed")
+	if took := time.Since(began); took >= 12*time.Second {
+		t.Errorf("the run that was saving a checkpoint ended %v after its signal", took-2*time.Second)
+	}
+
+	resume() // the record of a success has its own limit
+	succeeded.ends(0, "")
+	b.start("status", "succeeded", "--max-age", "1h").ends(0, "")
 }

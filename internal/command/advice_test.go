@@ -64,8 +64,54 @@ func TestAdviceAfterALostLocalDay(t *testing.T) {
 	const line = "locker run --key k --once-per day -E 0 "
 	const onHost = "TZ=America/New_York " + line
 	j.prints(onHost+"--period 2020-01-02T23:30:00Z false 2>&1", 0, "")
-	flags := j.advised(onHost+"--period 2020-01-03T23:30:00Z true", "flags=")
-	j.prints("TZ=Asia/Tokyo "+line+flags+printPeriod, 0, "2020-01-02T00:00:00-05:00\n")
+	flags := j.advised(onHost+"--period 2020-01-03T23:30:00Z true", "check=2020-01-02, schedule=")
+	j.prints("TZ=Asia/Tokyo "+line+flags+" --period 2020-01-04T23:30:00Z"+printPeriod, 0, "2020-01-04T00:00:00-05:00\n")
+}
+
+func TestAdviceAfterALostDayEastOfUTC(t *testing.T) {
+	t.Parallel()
+	j := newRecorded(t)
+	j.writeSuccess(time.Date(2020, 3, 29, 0, 0, 0, 0, time.UTC))
+	const line = "TZ=Europe/Berlin locker run --key k --once-per day -E 0 "
+	j.prints(line+"--period 2020-03-30T01:30:00+02:00 false 2>&1", 0, "")
+	flags := j.advised(line+"--period 2020-03-31T01:30:00+02:00 true", "flags=")
+	j.prints(line+flags+printPeriod, 0, "2020-03-31T00:00:00+02:00\n")
+}
+
+// At the end of the line, a flag would go to the job.
+func TestAdviceSaysWhereFlagsBelong(t *testing.T) {
+	t.Parallel()
+	awayFromBoundary()
+	const daily = "locker run --key k --once-per day "
+	const mistyped = daily + "--period 2999-01-01 true 2>/dev/null; "
+	for _, script := range []string{
+		"locker run --key k --period 2 true; locker run --key k --period 1 -E 0 -- true",
+		"locker run --key k --period 1 -c 'locker checkpoint 3; false'; locker run --key k --period 1 --force -- true",
+		daily + "--period 2999-01-01 -- true",
+		mistyped + daily + "-- true",
+		mistyped + "locker status k --max-age 26h",
+		"locker run --verbose --once-per day -- true",
+		"locker run --grace 1m -- true",
+		"locker run --force -- true",
+		"locker run --time-zone UTC -- true",
+		"locker run --extra-key b -- true",
+		"locker status --help",
+	} {
+		if said := newRecorded(t).start(script).output(); !strings.Contains(said, "before --") {
+			t.Errorf("%s: got %q", script, said)
+		}
+	}
+}
+
+func TestStatusAfterADateMistypedByAFewDays(t *testing.T) {
+	t.Parallel()
+	awayFromBoundary()
+	j := newRecorded(t)
+	const line = "locker run --key k --once-per day --time-zone UTC "
+	j.start(line+"--period "+time.Now().UTC().AddDate(0, 0, 5).Format(time.DateOnly)+" true").ends(0, "has not begun")
+	j.start(line+"true").ends(exitUsage, "from the future")
+	j.start("locker status k --max-age 26h").ends(exitNo, "--force")
+	j.prints(line+"--force true 2>&1 && locker status k --max-age 26h >/dev/null", 0, "")
 }
 
 func TestAdviceAfterASupersededPeriod(t *testing.T) {
@@ -112,27 +158,6 @@ func TestScheduleThatRunsAheadIsHealthy(t *testing.T) {
 		}
 		j.prints("locker status k --max-age 26h 2>&1 >/dev/null", 0, "")
 	}
-}
-
-func TestAdviceAfterASafeBreakOfAMinimumHold(t *testing.T) {
-	t.Parallel()
-	j := newRecorded(t)
-	j.prints("locker run --key '-a b' --min-hold 179m30s true", 0, "")
-	l, err := locker.OpenLocker(t.Context(), "file://"+j.locks, locker.Config{})
-	servertest.Must(t, err)
-	defer l.Close()
-	r := revocation{locker: l, find: func(ctx context.Context) (locker.Holding, error) {
-		h, err := inspect(ctx, l, "-a b")
-		return h.Holding, err
-	}}
-	_, err = r.advance(t.Context())
-	servertest.Must(t, err)
-
-	state, command, _ := strings.Cut(r.stillLocked(), "on the same URL: ")
-	if !strings.HasPrefix(state, "-a b is still locked") || !strings.Contains(state, "within 3h0m") {
-		t.Errorf("got %q", state)
-	}
-	j.start(command+" && locker show -- '-a b'").ends(exitNo, "is free")
 }
 
 func TestBoundIsRoundedUp(t *testing.T) {

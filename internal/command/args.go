@@ -27,7 +27,8 @@ type option struct {
 }
 
 // splitCommandLine splits the arguments. Flags may follow operands, except that everything from the
-// name of run's job on is an operand.
+// name of run's job on is an operand. For break, "--" protects only the key, so that a flag can be
+// added to the command that revoke prints.
 func splitCommandLine(root *cli.Command, args []string) commandLine {
 	c := commandLine{root: root}
 	for i := 0; i < len(args); i++ {
@@ -36,7 +37,10 @@ func splitCommandLine(root *cli.Command, args []string) commandLine {
 			c.operands = append(c.operands, word)
 		case strings.TrimSpace(word) == "--":
 			c.dashes = c.command != nil
-			if c.dashes {
+			if c.dashes && c.command.Name == "break" && i+1 < len(args) {
+				i++
+				c.operands = append(c.operands, args[i])
+			} else if c.dashes {
 				c.operands = append(c.operands, args[i+1:]...)
 				return c
 			}

@@ -39,6 +39,7 @@ type breakOptions struct {
 	confirmed bool
 	safe      bool
 	token     uint64 // 0 for the current holder
+	url       string // the value of --url, if any
 }
 
 func breakCommand(line *commandLine) *cli.Command {
@@ -72,6 +73,7 @@ func breakCommand(line *commandLine) *cli.Command {
 				return err
 			}
 			defer l.Close()
+			o.url = cmd.String("url")
 			return breakLock(ctx, l, cmd.Args().First(), o)
 		},
 	}
@@ -118,7 +120,7 @@ func breakLock(ctx context.Context, l locker.Locker, key string, o breakOptions)
 	case h.Readers > 0:
 		return breakReaders(ctx, l, breaker, h)
 	case o.safe:
-		free, err = breakSafely(ctx, l, key, h.Token)
+		free, err = breakSafely(ctx, l, o.url, key, h.Token)
 	default:
 		err = breaker.Break(ctx, h.Holding)
 	}
@@ -134,7 +136,7 @@ func breakLock(ctx context.Context, l locker.Locker, key string, o breakOptions)
 }
 
 // breakSafely revokes the grant with the given token, and waits until its key is free.
-func breakSafely(ctx context.Context, l locker.Locker, key string, token uint64) (free bool, _ error) {
+func breakSafely(ctx context.Context, l locker.Locker, url, key string, token uint64) (free bool, _ error) {
 	find := func(ctx context.Context) (locker.Holding, error) {
 		h, err := inspect(ctx, l, key)
 		if err == nil && h.Token != token {
@@ -142,7 +144,7 @@ func breakSafely(ctx context.Context, l locker.Locker, key string, token uint64)
 		}
 		return h.Holding, err
 	}
-	return revoke(ctx, l, find, time.Minute)
+	return revoke(ctx, l, url, find, time.Minute)
 }
 
 // breakReaders revokes as many readers as h counts, and never a writer. A backend names one reader at

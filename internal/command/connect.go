@@ -44,7 +44,7 @@ func parseTarget(raw string) (target, error) {
 			return target{}, usagef("this build does not support etcd; install locker without -tags noetcd")
 		}
 		if _, _, err := lockurl.Parse(raw, []string{"s3"}); err == nil {
-			return target{}, usagef("this build does not support S3; install the one that does: %s", installWithS3)
+			return target{}, commandError{"this build does not support S3; install the one that does", installWithS3}
 		}
 		return target{}, &locker.Error{Op: "open", Err: err}
 	}
@@ -71,7 +71,7 @@ func flagTarget(cmd *cli.Command) (target, error) {
 		report("LOCKER_URL is empty, so locks are local to this host")
 	}
 	if !inEnv && concernsEarlierRuns(cmd) {
-		advise("LOCKER_URL is not set, so this uses your local directory on this host; if the job uses a server, pass --url")
+		advise("LOCKER_URL is not set, so this uses your local directory on this host; if the job uses a server, pass --url before any --")
 	}
 	if !showAdvice {
 		localNote = " in your local directory on this host (no --url or LOCKER_URL)"

@@ -31,6 +31,11 @@ type usageError struct{ error }
 
 func usagef(format string, args ...any) error { return usageError{fmt.Errorf(format, args...)} }
 
+// commandError is a mistake on the command line whose message introduces a command.
+type commandError struct{ message, command string }
+
+func (e commandError) Error() string { return e.message }
+
 // exitError ends the program with a code and no further message.
 type exitError int
 
@@ -47,6 +52,10 @@ func exitCode(err error) int {
 	if s, ok := errors.AsType[signalError](err); ok {
 		supervise.Die(s.signal, s.childOnly)
 		return exitSignal + int(s.signal)
+	}
+	if e, ok := errors.AsType[commandError](err); ok {
+		printWithCommand(e.message, e.command)
+		return exitUsage
 	}
 	if _, ok := errors.AsType[usageError](err); ok {
 		printMessage("%v (see %s --help)", err, commandName)

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"io"
 	"os"
+	"os/exec"
 	"slices"
 	"strings"
 	"sync"
@@ -14,6 +15,7 @@ import (
 	"unicode/utf16"
 
 	"github.com/locker/locker/internal/pace"
+	"github.com/locker/locker/internal/shellword"
 )
 
 // commandName prefixes messages. It is set before a command starts.
@@ -21,8 +23,26 @@ var commandName = "locker"
 
 // printMessage prints one line on standard error.
 func printMessage(format string, args ...any) {
-	text := redactArgs(derivedKey.Replace(fmt.Sprintf(format, args...)), os.Args[1:])
-	fmt.Fprintf(os.Stderr, "%s: %s\n", commandName, printable(oneLine(text)))
+	fmt.Fprintln(os.Stderr, messageLine(fmt.Sprintf(format, args...)))
+}
+
+// printWithCommand prints a message, and then a command alone on its line, so that it can be pasted.
+// The command is not redacted, so it must contain no secret.
+func printWithCommand(message, command string) {
+	fmt.Fprintf(os.Stderr, "%s:\n%s\n", messageLine(message), command)
+}
+
+func messageLine(text string) string {
+	text = redactArgs(derivedKey.Replace(text), os.Args[1:])
+	return commandName + ": " + printable(oneLine(text))
+}
+
+// ownName returns the word with which the user's shell finds this program.
+func ownName() string {
+	if _, err := exec.LookPath("locker"); err == nil {
+		return "locker"
+	}
+	return shellword.Quote(os.Args[0])
 }
 
 // oneLine joins the lines of an error. pgx puts each attempt to connect on an indented line, and makes

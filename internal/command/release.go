@@ -50,14 +50,14 @@ func releaseCommand() *cli.Command {
 				return err
 			}
 			defer l.Close()
-			return releaseTicket(ctx, l, t)
+			return releaseTicket(ctx, l, cmd.String("url"), t)
 		},
 	}
 }
 
-func releaseTicket(ctx context.Context, l locker.Locker, t ticket.Fields) error {
+func releaseTicket(ctx context.Context, l locker.Locker, url string, t ticket.Fields) error {
 	find := func(ctx context.Context) (locker.Holding, error) { return findTicket(ctx, l, t) }
-	_, err := revoke(ctx, l, find, time.Minute)
+	_, err := revoke(ctx, l, url, find, time.Minute)
 	if errors.Is(err, locker.ErrLost) {
 		printMessage("%s", ticketEnded(t))
 		return exitError(exitLost)

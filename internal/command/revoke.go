@@ -9,6 +9,7 @@ import (
 
 	"github.com/locker/locker"
 	lockerbackend "github.com/locker/locker/internal/backend"
+	"github.com/locker/locker/internal/lockurl"
 	"github.com/locker/locker/internal/pace"
 	"github.com/locker/locker/internal/shellword"
 	"github.com/locker/locker/internal/ticket"
@@ -28,9 +29,9 @@ type finder func(context.Context) (locker.Holding, error)
 
 // revoke ends a grant, and lets no other holder start beside its work. It waits for up to limit until
 // the key is free, and reports whether it is. It returns ErrLost if the grant had ended before. The backend
-// must be a Transferer.
-func revoke(ctx context.Context, l locker.Locker, find finder, limit time.Duration) (free bool, _ error) {
-	r := revocation{locker: l, find: find}
+// must be a Transferer. The url is the value of --url, if any.
+func revoke(ctx context.Context, l locker.Locker, url string, find finder, limit time.Duration) (free bool, _ error) {
+	r := revocation{locker: l, url: url, find: find}
 	began, replied := time.Now(), time.Now()
 	explained := !showAdvice
 	for ctx.Err() == nil {
@@ -41,7 +42,7 @@ func revoke(ctx context.Context, l locker.Locker, find finder, limit time.Durati
 			return true, nil
 		case isOutage(err) && time.Since(replied) < outageWait:
 		case r.revoked && givesUp:
-			printMessage("%s", r.stillLocked())
+			r.printStillLocked("")
 			return false, nil
 		case err != nil:
 			return false, err
@@ -49,7 +50,7 @@ func revoke(ctx context.Context, l locker.Locker, find finder, limit time.Durati
 			replied = time.Now()
 		}
 		if !explained && r.revoked && time.Since(began) > longWait {
-			printMessage("%s; waiting until the holder has stopped, for up to %s", r.stillLocked(), shortDuration(limit))
+			r.printStillLocked("; waiting until the holder has stopped, for up to " + shortDuration(limit))
 			explained = true
 		}
 		pace.Sleep(ctx, revokePoll)
@@ -60,6 +61,7 @@ func revoke(ctx context.Context, l locker.Locker, find finder, limit time.Durati
 // revocation is the progress of revoke.
 type revocation struct {
 	locker locker.Locker
+	url    string // the value of --url, if any
 	find   finder
 
 	found   bool           // the grant has been seen
@@ -68,12 +70,25 @@ type revocation struct {
 	expires time.Time      // of its lease, at the latest look
 }
 
-// stillLocked describes a key whose lock is revoked.
-func (r *revocation) stillLocked() string {
-	left := time.Until(r.expires) + r.locker.Capabilities().Expiry
-	return fmt.Sprintf("%s is still locked: its lock is revoked, and it frees itself within %s; "+
-		"if the job has ended, free it now without --safe, on the same URL: locker break --yes --token %d -- %s",
-		display(r.held.Key), shortBound(left), r.held.Token, shellword.Quote(display(r.held.Key)))
+// printStillLocked describes a key whose lock is revoked, with what this process does about it. It also
+// prints the command that frees the key, without any part that has a password.
+func (r *revocation) printStillLocked(doing string) {
+	key, left := r.held.Key, time.Until(r.expires)+r.locker.Capabilities().Expiry
+	message := fmt.Sprintf("%s is still locked: its lock is revoked, and it frees itself within %s%s; "+
+		"if the job has ended, break the lock now without --safe", display(key), shortBound(left), doing)
+	command := fmt.Sprintf("%s break --yes --token %d", ownName(), r.held.Token)
+	switch {
+	case maskURLs(key) != key:
+		printMessage("%s", message)
+		return
+	case r.url == "":
+		message += ", with the same LOCKER_URL"
+	case lockurl.Redact(r.url) != r.url:
+		message += "; add your --url, which is not shown because of its password"
+	default:
+		command += " --url " + shellword.Quote(r.url)
+	}
+	printWithCommand(message, command+" -- "+shellword.Quote(key))
 }
 
 // shortBound rounds d up to seconds, or to minutes if it is long.

@@ -63,8 +63,8 @@ variables, which are empty if unknown:
   LOCKER_CHECKPOINT         deprecated: the last checkpoint, of any period
   LOCKER_CHECKPOINT_PERIOD  the period that saved it
 
-If --recover fails, COMMAND does not start, and locker exits with the
-script's code.
+--recover needs /bin/sh. If the script fails, COMMAND does not start, and
+locker exits with its code.
 
 Without --wait, locker waits for the lock indefinitely, but gives up if the
 server is unavailable. Other clients can read the key, so set --key if the
@@ -122,7 +122,7 @@ func runCommand(line *commandLine) *cli.Command {
 				return err
 			}
 			if t.isServer() && !cmd.IsSet("key") && o.ticket == nil && len(o.argv) > 1 {
-				advise("the command's arguments are stored on the server as the lock's key; set --key")
+				advise("the command's arguments are stored on the server as the lock's key; set --key before --")
 			}
 			if t.isAdvisory() && o.holder != "" { // advisory locks have no label, but sessions do
 				t = t.withDefault("application_name", o.holder)
@@ -271,7 +271,7 @@ func (o *runOptions) graceTooLong() error {
 	text := fmt.Sprintf("--grace %v: must be at most %v, which is two thirds of --ttl %v", o.grace, limit, o.ttl)
 	// With this TTL, a failed renewal can be retried for a third of the TTL, as by default.
 	if o.grace <= locker.MaxTTL/3 {
-		text += fmt.Sprintf("; lower it, or set --ttl %v", 3*o.grace)
+		text += fmt.Sprintf("; lower it, or set --ttl %v before --", 3*o.grace)
 	}
 	return usagef("%s", text)
 }
@@ -283,18 +283,18 @@ func (o *runOptions) parseKeys(cmd *cli.Command) error {
 	case slices.Contains(o.extraKeys, ""):
 		return usagef("--extra-key is empty")
 	case o.key == "" && len(o.extraKeys) > 0:
-		return usagef("--extra-key requires --key")
+		return usagef("--extra-key requires --key before --")
 	case o.key == "":
 		// Every version must derive the same key, or they would not exclude each other.
 		o.key = strings.Join(o.argv, " ")
 		if len(o.key) > locker.MaxKeyLength || !utf8.ValidString(o.key) {
-			return usagef("the command is too long for a key, or is not UTF-8; set --key")
+			return usagef("the command is too long for a key, or is not UTF-8; set --key before --")
 		}
 		if len(o.argv) > 1 {
 			hideArguments(o.key, o.program())
 		}
 		if o.periodic {
-			advise("without --key, a period runs again whenever the command's path or arguments change")
+			advise("without --key before --, a period runs again whenever the command's path or arguments change")
 		}
 	case cmd.Count("key") > 1:
 		advise("only the last --key is locked; use --extra-key to lock several keys")

@@ -105,12 +105,12 @@ func (o *runOptions) parseRecord(line *commandLine) error {
 func parsePeriods(cmd *cli.Command) (spec jobs.Job, err error) {
 	for _, name := range []string{"time-zone", "period-offset"} {
 		if cmd.IsSet(name) && !cmd.IsSet("once-per") {
-			return spec, usagef("--%s requires --once-per", name)
+			return spec, usagef("--%s requires --once-per before --", name)
 		}
 	}
 	for _, name := range []string{"force", "done-exit-code"} {
 		if cmd.IsSet(name) && !hasPeriod(cmd) {
-			return spec, usagef("--%s requires --once-per or --period", name)
+			return spec, usagef("--%s requires --once-per or --period before --", name)
 		}
 	}
 	switch {

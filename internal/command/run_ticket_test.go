@@ -75,7 +75,7 @@ func TestReleaseOutlastsAShortOutage(t *testing.T) {
 
 			store.SetAvailable(false)
 			time.AfterFunc(outage, func() { store.SetAvailable(true) })
-			err = releaseTicket(t.Context(), client.Locker(), fields)
+			err = releaseTicket(t.Context(), client.Locker(), "", fields)
 			if freed := len(store.Holdings()) == 0; !errors.Is(err, want) || freed != (want == nil) {
 				t.Errorf("an outage of %v: got %v, want %v; freed: %v", outage, err, want, freed)
 			}

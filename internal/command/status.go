@@ -18,12 +18,12 @@ const statusHelp = `Shows the record that "locker run" keeps with --record, --re
 --once-per. It takes no lock. The exit code is 1 if KEY has no record, or if
 --max-age is set and no run has succeeded within that time. The backfill of
 an older period does not count. A run from the future also fails --max-age,
-because a clock is wrong or a date was mistyped.
+and so does a mistyped date once it has blocked a scheduled run.
 
 UNFINISHED lists up to ten periods whose last run failed or vanished. MISSED
 lists up to ten that had no run although a later one has, whether or not
 they were scheduled. To backfill one, add --period NAME --force to the job's
-"locker run".
+"locker run", before --.
 
 --json prints an object with the fields key, running, failures (since the
 last success), last, last_success, last_failure, unfinished, missed,

@@ -84,16 +84,7 @@ func TestCommandOfASafeBreakCanBePasted(t *testing.T) {
 	})
 }
 
-func TestCommandsInErrorsStandAlone(t *testing.T) {
+func TestCommandInAnErrorStandsAlone(t *testing.T) {
 	t.Parallel()
-	lastLine := func(args ...string) string {
-		s := run(t, "/unused", args...)
-		s.ends(exitUsage, ":\n")
-		_, line, _ := strings.Cut(s.output(), "\n")
-		return line
-	}
-	if line := lastLine("show", "--url", "s3://bucket/prefix"); line != installWithS3+"\n" {
-		t.Errorf("got %q", line)
-	}
-	paste(t, "sh", lockFolder(t), lastLine("run")).ends(0, "")
+	run(t, "/unused", "show", "--url", "s3://bucket/prefix").ends(exitUsage, ":\n"+installWithS3+"\n")
 }

@@ -25,7 +25,7 @@ func (c commandLine) checkRun() error {
 	case c.command.IsSet("command") && len(argv) > 0:
 		return usagef("-c takes one argument and replaces the command; put the script in quotes")
 	case strings.TrimSpace(c.command.String("command")) == "" && len(argv) == 0:
-		return commandError{"missing command; write it after --, as in", ownName() + " run -- sleep 1"}
+		return usagef("missing command; write it after --")
 	case c.dashes || len(c.options) == 0 || len(argv) < 2 || argv[0] != "true" && argv[0] != "false":
 		return nil
 	}

@@ -16,9 +16,9 @@ import (
 
 const statusHelp = `Shows the record that "locker run" keeps with --record, --recover or
 --once-per. It takes no lock. The exit code is 1 if KEY has no record, or if
---max-age is set and no run has succeeded within that time. The backfill of
-an older period does not count. A run from the future also fails --max-age,
-and so does a mistyped date once it has blocked a scheduled run.
+no run has succeeded within --max-age. The backfill of an older period does
+not count. A run from the future also fails --max-age, as does a mistyped
+date once it has blocked a run.
 
 UNFINISHED lists up to ten periods whose last run failed or vanished. MISSED
 lists up to ten that had no run although a later one has, whether or not

@@ -73,8 +73,8 @@ func open(ctx context.Context, client *http.Client, server string, opts Options,
 		return nil, backend.Wrap(scheme, "open", "", err)
 	}
 	s := &store{
-		api:        newAPI(client, strings.TrimRight(server, "/")),
-		namespace:  opts.Namespace,
+		api:        newAPI(client, strings.TrimRight(strings.Clone(server), "/")),
+		namespace:  strings.Clone(opts.Namespace),
 		skew:       cmp.Or(opts.ClockSkew, 500*time.Millisecond),
 		local:      clock.System(),
 		disconnect: disconnect,

@@ -66,18 +66,18 @@ func New(ctx context.Context, client *s3.Client, bucket string, opts Options) (*
 func newBackend(ctx context.Context, client *s3.Client, bucket string, opts Options, conns connections) (*Backend, error) {
 	s := &store{
 		client:     client,
-		bucket:     bucket,
+		bucket:     strings.Clone(bucket),
 		dir:        strings.TrimPrefix(strings.Trim(opts.Prefix, "/")+"/locks/", "/"),
 		skew:       cmp.Or(opts.ClockSkew, time.Second),
 		cleanup:    opts.Cleanup,
-		encryption: opts.Encryption,
+		encryption: types.ServerSideEncryption(strings.Clone(string(opts.Encryption))),
 		limiter:    casbackend.NewLimiter(gracePeriod, conns.closeIdle),
 		conns:      conns,
 		probing:    make(chan struct{}, 1),
 	}
 	if opts.KMSKeyID != "" {
-		s.kmsKeyID = &opts.KMSKeyID
-		s.encryption = cmp.Or(opts.Encryption, types.ServerSideEncryptionAwsKms)
+		s.kmsKeyID = new(strings.Clone(opts.KMSKeyID))
+		s.encryption = cmp.Or(s.encryption, types.ServerSideEncryptionAwsKms)
 	}
 	s.limiter.SetProbe(s.reconnect)
 	var err error

@@ -39,6 +39,7 @@ import (
 	"errors"
 	"maps"
 	"slices"
+	"strings"
 	"time"
 
 	"go.opentelemetry.io/otel"
@@ -120,6 +121,9 @@ func NewObserver(opts Options) (locker.Observer, error) {
 }
 
 func (o *observer) observe(ctx context.Context, e locker.Event) {
+	// Spans, metrics and holds keep these strings, and the caller may reuse their memory.
+	e.Key = strings.Clone(e.Key)
+	e.Backend = strings.Clone(e.Backend)
 	if change, ok := waitChanges[e.Kind]; ok {
 		o.waiting.Add(ctx, change, metric.WithAttributeSet(withOperation(o.lockAttributes(e), e)))
 		return
@@ -182,12 +186,12 @@ func (o *observer) recordSpan(ctx context.Context, name string, e locker.Event, 
 		attribute.Bool("locker.shared", e.Shared),
 	)
 	if workOutcome(e) == "error" {
-		span.SetStatus(codes.Error, e.Work.Error())
+		span.SetStatus(codes.Error, strings.Clone(e.Work.Error()))
 	}
 	switch outcome(e.Err) {
 	case "ok", "held", "closed", "canceled": // contention and shutdown are not failures
 	default:
-		span.SetStatus(codes.Error, e.Err.Error())
+		span.SetStatus(codes.Error, strings.Clone(e.Err.Error()))
 	}
 	span.End(trace.WithTimestamp(end))
 }

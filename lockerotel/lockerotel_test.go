@@ -9,6 +9,7 @@ import (
 	"strings"
 	"testing"
 	"time"
+	"unsafe"
 
 	"go.opentelemetry.io/otel/attribute"
 	"go.opentelemetry.io/otel/sdk/metric"
@@ -242,4 +243,38 @@ func TestPanicAtTheEndOfAWaitFreesTheLock(t *testing.T) {
 		}()
 		_, _ = client.Acquire(t.Context(), "k", locker.WithWaitEvents())
 	})
+}
+
+// Fiber overwrites a string's memory when its handler has returned.
+func TestEventsAreCopied(t *testing.T) {
+	reader, exporter := metric.NewManualReader(), tracetest.NewInMemoryExporter()
+	observer, err := lockerotel.NewObserver(lockerotel.Options{
+		MeterProvider:  metric.NewMeterProvider(metric.WithReader(reader)),
+		TracerProvider: trace.NewTracerProvider(trace.WithSyncer(exporter)),
+		MetricKey:      func(key string) string { return key },
+	})
+	if err != nil {
+		t.Fatal(err)
+	}
+	for _, kind := range []locker.EventKind{locker.EventAcquire, locker.EventRelease} {
+		buffer := []byte("order")
+		text := unsafe.String(&buffer[0], len(buffer))
+		event := locker.Event{Kind: kind, Op: locker.OpDo, Backend: text, Key: text, Token: 1}
+		if kind == locker.EventRelease {
+			event.Work = errors.New(text)
+		}
+		observer(t.Context(), event)
+		copy(buffer, "xxxxx")
+	}
+	got := collect(t, reader)
+	for _, span := range exporter.GetSpans() {
+		attributes := attribute.NewSet(span.Attributes...)
+		got = append(got, span.Status.Description+" "+attributes.Encoded(attribute.DefaultEncoder()))
+	}
+	for _, line := range got {
+		stillHeld := strings.HasPrefix(line, "locker.held.max_age")
+		if stillHeld || strings.Contains(line, "xxxxx") || !strings.Contains(line, "locker.key=order") {
+			t.Errorf("after the release: %s", line)
+		}
+	}
 }

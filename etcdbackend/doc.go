@@ -40,5 +40,10 @@
 // in the same Raft term. This assumes that the cluster keeps its committed data, and that neither
 // an operator nor a frozen leader revokes the lock.
 //
+// A withdrawal revokes the request's lease, so a late copy cannot create an entry. A lease is reused
+// only if no such copy can be in flight. A transfer moves the entry to a new lease, and keeps its create
+// revision. A transfer that revokes the lock also keeps the key until the former lease has run out. A
+// keepalive may still renew that lease, so no renewal counts that has taken more than 10 s.
+//
 // [etcd reference]: https://github.com/locker/locker/blob/main/docs/etcd.md
 package etcdbackend

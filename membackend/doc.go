@@ -10,6 +10,8 @@
 //
 // Importing the package registers the scheme "mem". The URL mem://NAME opens the store with that
 // name, which is created on first use and lasts until the process exits. It has no parameters.
+// Give each test its own name or Store: a second synctest bubble would find the first one's records
+// and locks, and could deadlock.
 //
 // # Why it is safe
 //

@@ -37,17 +37,8 @@
 // 100,000 tokens instead, so a crash must lose fewer than that. After a restore, each new session moves
 // the sequence up to the clock. Without the sequence, a token is a transaction ID, and is flushed first.
 //
-// # Tokens
-//
-// Tokens come from a sequence. The backend moves it up to the server's clock, so tokens keep
-// increasing after a crash or a loss of data. It creates the sequence if it may. Otherwise an
-// administrator should run:
-//
-//	CREATE SEQUENCE public.locker_tokens INCREMENT 16 MAXVALUE 9007199254740991;
-//	GRANT USAGE, SELECT, UPDATE ON SEQUENCE public.locker_tokens TO app;
-//
-// Without the sequence, tokens are transaction IDs. Each then costs a disk flush, and they go
-// backwards after a dump and restore.
+// An idle session is used again while the server refuses new logins. That proves nothing about the
+// primary, so the backend keeps trying to log in, and ends the session if it reaches another server.
 //
 // # Shared locks
 //
@@ -55,5 +46,5 @@
 // lock pass a waiting writer, so every attempt first tests the key's queue lock, which that writer
 // holds.
 //
-// See https://github.com/locker/locker/blob/main/docs/postgres.md for permissions and limits.
+// See https://github.com/locker/locker/blob/main/docs/postgres.md for the sequence, permissions and limits.
 package pgbackend

@@ -37,6 +37,9 @@
 // clock does not jump forward, and that nobody revokes the lock. Once a key's state is gone, its
 // next token relies on the clock having passed the last one.
 //
+// A withdrawal leaves a tombstone, so that a late copy of the request is refused. A transfer checks the
+// token and replaces the holder's ID in one script, so the key is never free in between.
+//
 // With [Redlock], each server votes for one request at a time, and a grant or a renewal needs a
 // majority. Any two majorities share a server, so two leases cannot be valid at once. A majority
 // must also accept the grant's token, and the shared server accepts only one above its last. A

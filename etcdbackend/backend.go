@@ -111,7 +111,7 @@ func newBackend(ctx context.Context, client *clientv3.Client, opts Options, clk 
 		gate:    backend.NewGate(),
 		conn:    conn,
 		leases:  lease.NewPool(pb.NewLeaseClient(client.ActiveConnection()), conn, clk),
-		queues:  queue.NewStore(client, conn, cmp.Or(opts.Prefix, DefaultPrefix)),
+		queues:  queue.NewStore(client, conn, cmp.Or(strings.Clone(opts.Prefix), DefaultPrefix)),
 		watcher: watch.New(client),
 	}
 	b.outages = &outage.Tracker{Gate: b.gate, Probe: b.probe}

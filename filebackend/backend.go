@@ -3,6 +3,7 @@ package filebackend
 import (
 	"context"
 	"errors"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -39,7 +40,7 @@ func New(ctx context.Context, path string) (*Backend, error) {
 	if err := ctx.Err(); err != nil {
 		return nil, wrap("open", "", err)
 	}
-	dir, err := openDirectory(path)
+	dir, err := openDirectory(strings.Clone(path))
 	if err != nil {
 		return nil, wrap("open", "", err)
 	}

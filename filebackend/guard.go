@@ -24,7 +24,7 @@ import (
 type Guard struct{ dir string }
 
 // NewGuard returns a Guard for the files in dir, which must exist.
-func NewGuard(dir string) *Guard { return &Guard{dir: dir} }
+func NewGuard(dir string) *Guard { return &Guard{dir: strings.Clone(dir)} }
 
 // Read returns the content of file, or nil if it does not exist. It records token, so that no
 // earlier holder can write between Read and [Guard.Set]. The error matches [locker.ErrStaleToken]

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"strings"
 	"time"
 
 	"github.com/locker/locker"
@@ -14,6 +15,7 @@ func (b *Backend) Acquire(ctx context.Context, req locker.Request) (locker.Lease
 	if err := cmp.Or(req.Validate(), b.ready(ctx)); err != nil {
 		return locker.Lease{}, failed("acquire", req.Key, err)
 	}
+	req.Key = strings.Clone(req.Key) // if the caller reused its memory, the key would seem free
 	lease, queued, err := b.store.enter(req)
 	if err != nil || queued == nil {
 		return lease, failed("acquire", req.Key, err)

@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"cmp"
 	"context"
+	"strings"
 
 	"github.com/locker/locker"
 )
@@ -22,8 +23,8 @@ func (b *Backend) ClaimRecord(ctx context.Context, key string, token uint64) (lo
 	case rec.Token > token:
 		return locker.Record{}, failed("claim record", key, locker.ErrStaleToken)
 	case rec.Token < token:
-		rec.Key, rec.Token, rec.Seq = key, token, 0
-		b.store.records[key] = rec
+		rec.Key, rec.Token, rec.Seq = strings.Clone(key), token, 0
+		b.store.records[rec.Key] = rec
 	}
 	rec.Value = bytes.Clone(rec.Value)
 	return rec, nil
@@ -39,6 +40,7 @@ func (b *Backend) WriteRecord(ctx context.Context, rec locker.Record) error {
 	if old := b.store.records[rec.Key]; old.Token != rec.Token || old.Seq > rec.Seq {
 		return failed("write record", rec.Key, locker.ErrStaleToken)
 	}
+	rec.Key = strings.Clone(rec.Key)
 	rec.Value = bytes.Clone(rec.Value)
 	b.store.records[rec.Key] = rec
 	return nil

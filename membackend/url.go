@@ -3,6 +3,7 @@ package membackend
 import (
 	"context"
 	"errors"
+	"strings"
 	"sync"
 
 	"github.com/locker/locker"
@@ -21,6 +22,6 @@ func open(_ context.Context, cfg locker.Config) (locker.Locker, error) {
 	if cfg.URL.Host == "" || cfg.URL.User != nil || cfg.URL.Path != "" {
 		return nil, errors.New("the URL must be mem://NAME, without a user or a path")
 	}
-	store, _ := stores.LoadOrStore(cfg.URL.Host, NewStore())
+	store, _ := stores.LoadOrStore(strings.Clone(cfg.URL.Host), NewStore())
 	return store.(*Store).Locker(), nil
 }

@@ -87,8 +87,8 @@ func (f ConnectHookFunc) BeforeConnect(ctx context.Context, config *pgx.ConnConf
 
 // normalize validates the options and fills in the defaults that do not depend on the server.
 func (o *Options) normalize() error {
-	o.Prefix = cmp.Or(o.Prefix, DefaultPrefix)
-	o.Sequence = cmp.Or(o.Sequence, DefaultSequence)
+	o.Prefix = cmp.Or(strings.Clone(o.Prefix), DefaultPrefix)
+	o.Sequence = cmp.Or(strings.Clone(o.Sequence), DefaultSequence)
 	o.Logger = cmp.Or(o.Logger, slog.New(slog.DiscardHandler))
 	if o.Waiters == 0 && o.MaxConns != 0 {
 		half := (o.MaxConns - 1) / 2 // of the sessions besides the control session

@@ -5,6 +5,7 @@ import (
 	"database/sql"
 	"errors"
 	"fmt"
+	"strings"
 
 	"github.com/jackc/pgx/v5"
 
@@ -52,7 +53,8 @@ func lockTx(ctx context.Context, exec locker.Tx, prefix, key string) error {
 	rows, err := exec(ctx, query.LockTx, LockID(prefix, key))
 	switch {
 	case pgerr.Code(err) == wire.LockNotAvailable: // the caller's own lock_timeout
-		return backend.Wrap(name, "acquire", key, fmt.Errorf("%w: %w", &locker.HeldError{Key: key}, err))
+		held := &locker.HeldError{Key: strings.Clone(key)}
+		return backend.Wrap(name, "acquire", key, fmt.Errorf("%w: %w", held, err))
 	case err == nil && rows == 0:
 		err = explainRefusal(ctx, exec)
 	}

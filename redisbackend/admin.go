@@ -3,6 +3,7 @@ package redisbackend
 import (
 	"context"
 	"errors"
+	"strings"
 	"time"
 
 	"github.com/locker/locker"
@@ -105,6 +106,7 @@ func (r *Redlock) Break(ctx context.Context, held locker.Holding) error {
 // [Options.Retention]. The next token is still greater, unless the server's clock is set back.
 // The error matches [locker.ErrHeld] if the lock has a holder or waiters.
 func (b *Backend) Forget(ctx context.Context, key string) error {
+	key = strings.Clone(key) // the error keeps it
 	return b.administer(ctx, "forget", key, func(ctx context.Context) error {
 		if !isValid(key) {
 			return nil
@@ -120,6 +122,7 @@ func (b *Backend) Forget(ctx context.Context, key string) error {
 // Forget is like [Backend.Forget]. A server that is unreachable keeps the token for the full
 // retention.
 func (r *Redlock) Forget(ctx context.Context, key string) error {
+	key = strings.Clone(key) // the error keeps it, and so does a request to a slow server
 	return r.core.run(ctx, "forget", key, func(ctx context.Context) error {
 		if !isValid(key) {
 			return nil

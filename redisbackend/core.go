@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"strings"
 	"sync/atomic"
 	"time"
 
@@ -42,7 +43,8 @@ type core struct {
 }
 
 func newCore(name string, opts Options) (*core, error) {
-	store, err := script.NewStore(cmp.Or(opts.Prefix, DefaultPrefix), cmp.Or(opts.Retention, DefaultRetention))
+	prefix := cmp.Or(strings.Clone(opts.Prefix), DefaultPrefix)
+	store, err := script.NewStore(prefix, cmp.Or(opts.Retention, DefaultRetention))
 	if err != nil {
 		return nil, err
 	}

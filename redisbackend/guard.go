@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"strings"
 	"sync"
 
 	"github.com/redis/go-redis/v9"
@@ -18,7 +19,10 @@ import (
 // greatest fencing token that has read or written it, and rejects smaller ones.
 //
 // A value is a hash with the fields "value" and "token", under exactly the given key, with no expiry.
-type Guard struct{ client redis.UniversalClient }
+type Guard struct {
+	// client gets copies of keys and values. Its hooks, its cache or a pipeline may keep them beyond a call.
+	client redis.UniversalClient
+}
 
 // NewGuard returns a Guard on a client, which need not be the one that stores the locks.
 func NewGuard(client redis.UniversalClient) *Guard { return &Guard{client: client} }
@@ -34,7 +38,7 @@ func (g *Guard) Read(ctx context.Context, key string, token uint64) (value []byt
 // greater token. One token may write many times, and the write that arrives last wins, even if its
 // call had timed out.
 func (g *Guard) Set(ctx context.Context, key string, value []byte, token uint64) error {
-	_, err := g.run(ctx, key, token, value)
+	_, err := g.run(ctx, key, token, string(value))
 	return err
 }
 
@@ -47,7 +51,7 @@ func (g *Guard) run(ctx context.Context, key string, token uint64, args ...any) 
 	if token == 0 {
 		return nil, backend.Wrap(name, "guard", key, errors.New("invalid token 0"))
 	}
-	reply, err := guardScript().Run(ctx, g.client, []string{key}, append([]any{token}, args...)...).Slice()
+	reply, err := guardScript().Run(ctx, g.client, []string{strings.Clone(key)}, append([]any{token}, args...)...).Slice()
 	if err != nil {
 		return nil, g.failure(key, err)
 	}
@@ -67,7 +71,7 @@ func (g *Guard) Get(ctx context.Context, key string) (value []byte, token uint64
 		Value []byte `redis:"value"`
 		Token uint64 `redis:"token"`
 	}
-	if err := g.client.HMGet(ctx, key, "value", "token").Scan(&stored); err != nil {
+	if err := g.client.HMGet(ctx, strings.Clone(key), "value", "token").Scan(&stored); err != nil {
 		return nil, 0, g.failure(key, err)
 	}
 	return stored.Value, stored.Token, nil

@@ -4,19 +4,20 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"strings"
 
 	"github.com/locker/locker"
 )
 
 // Wrap returns err as a [*locker.Error]. It leaves alone nil and the plain results of a call:
-// ErrLost, ErrHeld and a *HeldError.
+// ErrLost, ErrHeld and a *HeldError. It copies key, whose memory the caller may reuse.
 //
 //nolint:errorlint // a wrapped ErrHeld or ErrLost is not a plain result
 func Wrap(backend, op, key string, err error) error {
 	if _, held := err.(*locker.HeldError); held || err == nil || err == locker.ErrHeld || err == locker.ErrLost {
 		return err
 	}
-	return &locker.Error{Op: op, Key: key, Backend: backend, Err: err}
+	return &locker.Error{Op: op, Key: strings.Clone(key), Backend: backend, Err: err}
 }
 
 // Interrupted makes a failed call's error match the reason why ctx ended, if it has ended.

@@ -5,6 +5,8 @@ import (
 	"sync"
 	"testing"
 	"time"
+
+	"github.com/locker/locker/internal/servertest"
 )
 
 // A relay stands between one process and its server, and can fail as the server would.
@@ -15,6 +17,7 @@ type relay struct {
 	conns       []net.Conn
 	refuseUntil time.Time
 	pauseUntil  time.Time
+	lag         time.Duration // in each direction
 }
 
 func startRelay(t *testing.T, server string) *relay {
@@ -57,18 +60,23 @@ func (r *relay) join(near, far net.Conn) {
 
 func (r *relay) pump(from, to net.Conn) {
 	defer to.Close()
-	buffer := make([]byte, 16<<10)
-	for {
-		n, err := from.Read(buffer)
-		if err != nil {
-			return
-		}
-		r.mu.Lock()
-		paused := time.Until(r.pauseUntil)
-		r.mu.Unlock()
-		time.Sleep(paused)
-		_, _ = to.Write(buffer[:n]) // the other pump notices a closed connection
-	}
+	servertest.Lag(from, r.delay, func(data []byte) {
+		_, _ = to.Write(data) // the other pump notices a closed connection
+	})
+}
+
+// delay returns how long the traffic that arrives now is held back.
+func (r *relay) delay() time.Duration {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	return max(r.lag, time.Until(r.pauseUntil))
+}
+
+// slow makes each round trip take d.
+func (r *relay) slow(d time.Duration) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.lag = d / 2
 }
 
 // refuse closes all connections, and every new one for d.

@@ -31,8 +31,12 @@ var (
 	release3 = &release{commit: "6cd1220f0a28308bdf2562c610075c8566159ee6", format: 3}
 	release4 = &release{commit: "aa30b7e540092d7d8afc8d558b750a5524aaa62f", format: 4}
 	release5 = &release{commit: "6ed6cea03965abffb9020cdfce44926808089a03", format: 5}
-	releases = []*release{release1, release2, release3, release4, release5}
+	release6 = &release{commit: "95a3b80109f10acf94990273c3e40fd5156acbd7", format: 5}
+	releases = []*release{release1, release2, release3, release4, release5, release6}
 )
+
+// since returns first and the later releases.
+func since(first *release) []*release { return releases[slices.Index(releases, first):] }
 
 func (r *release) String() string { return r.commit[:7] }
 

@@ -46,11 +46,15 @@ var suites = []suite{
 const notBehavior = `^Test(API|Modules|Imports|Links|Snippets|Guarantees|Readme.*|Document.*|.*Conformance.*)$`
 
 // TestReleasedSuites runs the black-box tests and examples of the last two releases against the
-// working tree. Only those in [outdated] may fail.
+// working tree, and with -servers those of all since aa30b7e. Only those in [outdated] may fail.
 func TestReleasedSuites(t *testing.T) {
 	servertest.Long(t)
 	watchSources(t)
-	for _, r := range releases[len(releases)-2:] {
+	compared := releases[len(releases)-2:]
+	if *allSuites {
+		compared = since(release4)
+	}
+	for _, r := range compared {
 		t.Run(r.String(), func(t *testing.T) {
 			var complete, examples []string
 			for _, s := range suites {

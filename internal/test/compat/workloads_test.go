@@ -19,12 +19,12 @@ import (
 
 var workloads = flag.String("workloads", "", "limits TestWorkloads to names that match, such as rival/polling")
 
-// TestWorkloads runs the same workloads on the last three releases and on the working tree. The working
+// TestWorkloads runs the same workloads on the releases since 6cd1220 and on the working tree. The working
 // tree must not be clearly worse than any, except as listed in [tradeoffs].
 func TestWorkloads(t *testing.T) {
 	servertest.Long(t)
 	watchSources(t)
-	compared := releases[len(releases)-3:]
+	compared := since(release3)
 	programs := []string{build(t, repoRoot, "./internal/test/compat/workload/cmd")}
 	for _, r := range compared {
 		programs = append(programs, r.buildWith(t, "workload"))
@@ -78,6 +78,7 @@ const (
 	errorClasses measure = "the classes of errors"
 	requests     measure = "requests per call"
 	logLines     measure = "lines logged"
+	keysLeft     measure = "the keys left locked"
 	waitingTime  measure = "the time that a call takes"
 )
 
@@ -103,6 +104,7 @@ func regressions(name string, before, now workload.Counts) (worse []measure) {
 		isAnswer := outcome == workload.Succeeded || outcome == workload.Held
 		add(errorClasses, !isAnswer && isClearlyRarer(now, before, outcome))
 	}
+	add(keysLeft, now.KeysLeft > before.KeysLeft)
 	add(logLines, now.Lines > before.Lines)
 	return worse
 }

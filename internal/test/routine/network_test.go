@@ -44,6 +44,7 @@ type network struct {
 	frozen string            // the address at which new connections get dropAll
 	next   fault             // of the next request on any connection
 	resume time.Time         // requests are held back until then
+	lag    time.Duration     // of every reply
 }
 
 // link joins a connection from the client to one to the server.
@@ -98,8 +99,8 @@ func (n *network) dial(ctx context.Context, _, addr string) (net.Conn, error) {
 	if n.links[l] = noFault; addr == n.frozen || n.frozen == anyAddress {
 		n.links[l] = dropAll
 	}
-	n.pumps.Go(func() { n.pump(l, l.client, n.request) })
-	n.pumps.Go(func() { n.pump(l, l.server, n.reply) })
+	n.pumps.Go(func() { n.pumpRequests(l) })
+	n.pumps.Go(func() { n.pumpReplies(l) })
 	return socket{near.(*net.TCPConn), server.RemoteAddr()}, nil
 }
 
@@ -125,16 +126,27 @@ func (n *network) socketPair(ctx context.Context) (near, far net.Conn, err error
 	return near, far, err
 }
 
-// pump passes what one end of a link sends to deliver, until either end is closed.
-func (n *network) pump(l *link, from net.Conn, deliver func(*link, []byte)) {
+// pumpRequests passes on what the client sends, until either end is closed.
+func (n *network) pumpRequests(l *link) {
+	defer n.end(l)
 	buffer := make([]byte, 16<<10)
 	for {
-		size, err := from.Read(buffer)
+		size, err := l.client.Read(buffer)
 		if err != nil {
-			break
+			return
 		}
-		deliver(l, buffer[:size])
+		n.request(l, buffer[:size])
 	}
+}
+
+// pumpReplies does the same for the server.
+func (n *network) pumpReplies(l *link) {
+	defer n.end(l)
+	servertest.Lag(l.server, n.currentLag, func(data []byte) { n.reply(l, data) })
+}
+
+// end closes a link of which one end has closed.
+func (n *network) end(l *link) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	if n.links[l] == dropAll {
@@ -224,6 +236,19 @@ func (n *network) pause(d time.Duration) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	n.resume = time.Now().Add(d)
+}
+
+// slow holds back every reply for d.
+func (n *network) slow(d time.Duration) {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	n.lag = d
+}
+
+func (n *network) currentLag() time.Duration {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	return n.lag
 }
 
 // freeze makes addr accept connections and ignore all traffic.

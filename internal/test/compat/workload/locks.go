@@ -1,6 +1,7 @@
 package workload
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"math/rand/v2"
@@ -19,6 +20,7 @@ const (
 
 // A caller is a group of goroutines that take the key in a loop.
 type caller struct {
+	key         string        // the default is the key that all share
 	goroutines  int           // the default is 1
 	hold        time.Duration // varies by a tenth
 	rest        time.Duration // before each call; varies by half
@@ -71,7 +73,7 @@ func (c caller) call(ctx context.Context, p *process, random *rand.Rand) {
 	time.Sleep(vary(random, c.rest, c.rest/2))
 	ctx, cancel := c.newContext(ctx)
 	defer cancel()
-	err := p.client.Do(ctx, key, func(ctx context.Context, _ *locker.Lock) error {
+	err := p.client.Do(ctx, cmp.Or(c.key, key), func(ctx context.Context, _ *locker.Lock) error {
 		time.Sleep(vary(random, c.hold, c.hold/10))
 		return ctx.Err()
 	}, c.options()...)

@@ -81,14 +81,17 @@ func (r remote) Release(ctx context.Context, lease locker.Lease) error {
 
 // newPolling returns a server whose waiters poll, like a table or S3.
 func newPolling() server {
-	rows := &table{rows: make(map[string]casbackend.Entry)}
-	return func(t *testing.T, p *process) locker.Locker {
-		backend, err := casbackend.New(t.Context(), connection{rows, p}, casbackend.Options{Logger: p.logger()})
-		if err != nil {
-			t.Fatal(err)
-		}
-		return backend
+	rows := newTable()
+	return func(t *testing.T, p *process) locker.Locker { return p.poll(t, connection{rows, p}) }
+}
+
+// poll returns the process's backend on a store.
+func (p *process) poll(t *testing.T, store casbackend.Store) locker.Locker {
+	backend, err := casbackend.New(t.Context(), store, casbackend.Options{Logger: p.logger()})
+	if err != nil {
+		t.Fatal(err)
 	}
+	return backend
 }
 
 // newWrapped is like newPolling, for a program that embeds the backend in a type of its own.
@@ -103,6 +106,8 @@ type table struct {
 	rows   map[string]casbackend.Entry
 	writes int
 }
+
+func newTable() *table { return &table{rows: make(map[string]casbackend.Entry)} }
 
 // connection is one process's Store on a table.
 type connection struct {

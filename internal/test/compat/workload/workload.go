@@ -56,6 +56,7 @@ type Counts struct {
 	Outcomes map[Outcome]int
 	Requests int // to the server
 	Lines    int // logged at the default level
+	KeysLeft int // locked although their calls have returned
 }
 
 // A cell is one workload. It returns the process whose counts matter.
@@ -70,7 +71,7 @@ func Run(t *testing.T) map[string]Counts {
 	cells := slices.Concat(
 		loneCells(), loneHandlerCells(), arrivalCells(),
 		rivalCells(), handlerRivalCells(), distantCells(),
-		permitCells(), jobCells(),
+		permitCells(), jobCells(), slowCells(),
 	)
 	for _, c := range cells {
 		t.Run(c.name, func(t *testing.T) {
@@ -86,6 +87,7 @@ func Run(t *testing.T) map[string]Counts {
 type process struct {
 	client   *locker.Client
 	distance time.Duration // added to each round trip
+	lag      time.Duration // how long an overloaded server takes to reply; see late
 
 	mu     sync.Mutex
 	counts Counts

@@ -1,0 +1,137 @@
+package routine
+
+import (
+	"context"
+	"crypto/rand"
+	"errors"
+	"fmt"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/locker/locker"
+	"github.com/locker/locker/internal/backend/outage"
+	"github.com/locker/locker/internal/servertest"
+)
+
+// departures are the scenes in which callers give up on a server that still serves.
+var departures = map[string]func(*scene) error{
+	"patient-beside-impatient": (*scene).patientBesideImpatient,
+	"leaving-a-slow-server":    (*scene).leaveSlowServer,
+	"leaving-a-pause":          (*scene).leavePause,
+}
+
+// The test is not parallel, because starting all servers at once could make other tests time out.
+func TestCallersThatGiveUp(t *testing.T) {
+	servertest.Long(t)
+	var all sync.WaitGroup
+	for _, b := range backends {
+		all.Go(func() { t.Run(b.name, func(t *testing.T) { playDepartures(t, b) }) })
+	}
+	all.Wait()
+}
+
+func playDepartures(t *testing.T, b backend) {
+	t.Helper()
+	d := b.start(t, false)
+	d.openRival(t)
+	var all sync.WaitGroup
+	for name, play := range departures {
+		for _, subj := range []subject{{d, "url", false}, {d, "own-client", true}} {
+			all.Go(func() {
+				t.Run(subj.name+"/"+name, func(t *testing.T) {
+					leave := takeTurn()
+					defer leave()
+					s := newScene(t, subj)
+					servertest.Must(t, s.fillPool())
+					leave()
+					servertest.Must(t, play(s))
+				})
+			})
+		}
+	}
+	all.Wait()
+}
+
+// outlivesScene is a TTL that hides no key that was left locked.
+var outlivesScene = locker.WithTTL(2 * sceneTimeout)
+
+func idle(context.Context, *locker.Lock) error { return nil }
+
+// every calls for a new key at an interval, without waiting for the calls. Stop waits for them, and
+// returns their keys.
+func (s *scene) every(interval time.Duration, call func(key string)) (stop func() []string) {
+	running, cancel := context.WithCancel(s.ctx)
+	var keys []string
+	var calls sync.WaitGroup
+	calls.Go(func() {
+		for sleep(running, interval) {
+			key := s.keys + rand.Text()
+			keys = append(keys, key)
+			calls.Go(func() { call(key) })
+		}
+	})
+	return func() []string {
+		cancel()
+		calls.Wait()
+		return keys
+	}
+}
+
+// handle is a handler whose request ends after timeout.
+func (s *scene) handle(key string, timeout time.Duration) {
+	ctx, cancel := context.WithTimeout(s.ctx, timeout)
+	defer cancel()
+	_ = s.client.Do(ctx, key, idle, outlivesScene, locker.WithNoWait()) // it is meant to fail
+}
+
+// patientBesideImpatient makes calls that have time, once others have failed for longer than a routine event.
+func (s *scene) patientBesideImpatient() error {
+	s.net.slow(1800 * time.Millisecond)
+	defer s.net.slow(0)
+	defer s.every(500*time.Millisecond, func(key string) {
+		_ = s.client.Do(s.ctx, key, idle, locker.WithWait(time.Second)) // it is meant to fail
+	})()
+	sleep(s.ctx, outage.Pause+2*time.Second)
+
+	errs := make([]error, 3)
+	var calls sync.WaitGroup
+	for i := range errs {
+		calls.Go(func() {
+			ctx, cancel := context.WithTimeout(s.ctx, 30*time.Second)
+			defer cancel()
+			_, errs[i] = s.client.Acquire(ctx, s.keys+rand.Text())
+		})
+		sleep(s.ctx, time.Second)
+	}
+	calls.Wait()
+	return errors.Join(errs...)
+}
+
+func (s *scene) leaveSlowServer() error {
+	s.net.slow(600 * time.Millisecond)
+	stop := s.every(150*time.Millisecond, func(key string) { s.handle(key, 500*time.Millisecond) })
+	sleep(s.ctx, 8*time.Second)
+	return s.awaitFree(stop())
+}
+
+func (s *scene) leavePause() error {
+	const pause = 8 * time.Second
+	end := time.Now().Add(pause)
+	s.net.pause(pause)
+	stop := s.every(100*time.Millisecond, func(key string) { s.handle(key, 300*time.Millisecond) })
+	sleep(s.ctx, time.Second)
+	keys := stop()
+	sleep(s.ctx, time.Until(end)+time.Second) // the requests have arrived by then
+	return s.awaitFree(keys)
+}
+
+// awaitFree gives each key as long as a withdrawal may take.
+func (s *scene) awaitFree(keys []string) error {
+	for i, key := range keys {
+		if err := s.rival.Do(s.ctx, key, idle, locker.WithWait(15*time.Second)); err != nil {
+			return fmt.Errorf("call %d of %d has left its key locked: %w", i+1, len(keys), err)
+		}
+	}
+	return nil
+}

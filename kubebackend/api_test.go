@@ -79,12 +79,16 @@ func TestRetryAfter(t *testing.T) {
 	faketime.Test(t, func(t *testing.T) {
 		b, p := openInProcess(t)
 		lease, start := acquire(t, b, request("a", "1")), time.Now()
+		var mu sync.Mutex // the outage's probe reads beside the calls
 		var reads []time.Duration
 		p.inject(func(w http.ResponseWriter, r *http.Request) bool {
 			if r.Method != http.MethodGet {
 				return false
 			}
-			if reads = append(reads, time.Since(start)); len(reads) > 4 {
+			mu.Lock()
+			defer mu.Unlock()
+			reads = append(reads, time.Since(start))
+			if time.Since(start) > 9*time.Second {
 				return false
 			}
 			w.Header().Set("Retry-After", "3")
@@ -108,8 +112,11 @@ func TestRetryAfter(t *testing.T) {
 		if _, err := b.Inspect(t.Context(), "a"); err != nil {
 			t.Errorf("Inspect after one 429 = %v", err)
 		}
-		if want := []time.Duration{0, 3 * time.Second, 6 * time.Second, 9 * time.Second, 12 * time.Second}; !slices.Equal(reads, want) {
-			t.Errorf("reads were sent at %v, want %v", reads, want)
+		mu.Lock()
+		defer mu.Unlock()
+		want := []time.Duration{0, 3 * time.Second, 6 * time.Second, 9 * time.Second, 12 * time.Second}
+		if !slices.Equal(slices.Compact(slices.Clone(reads)), want) || len(reads) > len(want)+2 {
+			t.Errorf("reads were sent at %v, want %v and two probes at those times", reads, want)
 		}
 	})
 }

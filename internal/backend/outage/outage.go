@@ -45,8 +45,9 @@ var errSilent = fmt.Errorf("%w: the outage continues, and there was no reply wit
 
 // A Tracker knows whether a backend's server is in an outage.
 //
-// Calls alone cannot tell one long outage from two brief ones with no call in between. So during an
-// outage, the Tracker sends one probe at a time.
+// Calls alone cannot tell one long outage from two brief ones with no call in between. Nor can they tell
+// a dead server from a slow one, because any caller may leave before its reply. So during an outage, the
+// Tracker sends one probe at a time, whatever calls are running.
 type Tracker struct {
 	Gate *backend.Gate // runs the probes
 	// Probe reads ProbeKey. It must not call Do.
@@ -64,8 +65,6 @@ type outage struct {
 	began time.Time // when its first request was sent; guarded by Tracker.mu
 	known bool      // it has outlasted a routine event; guarded by Tracker.mu
 	ended atomic.Bool
-	// patient counts the running calls that began in it and may retry. None has had a reply yet.
-	patient atomic.Int64
 }
 
 // A call is what the context of [Tracker.Do] carries.
@@ -79,13 +78,8 @@ type callKey struct{}
 // Do runs a new call. In a known outage it interrupts a call that gets no reply, unless ctx is marked
 // with [pace.Persist].
 func (t *Tracker) Do(ctx context.Context, run func(context.Context) error) error {
-	current, known := t.state()
-	if known && !pace.Persists(ctx) {
-		return t.doOnce(ctx, current, run)
-	}
-	if current != nil {
-		current.patient.Add(1)
-		defer current.patient.Add(-1)
+	if known := t.knownOutage(); known != nil && !pace.Persists(ctx) {
+		return t.doOnce(ctx, known, run)
 	}
 	return run(context.WithValue(ctx, callKey{}, call{tracker: t}))
 }
@@ -122,10 +116,13 @@ func (t *Tracker) Read(ctx context.Context, read func(context.Context) error) er
 	})
 }
 
-func (t *Tracker) state() (current *outage, known bool) {
+func (t *Tracker) knownOutage() *outage {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	return t.current, t.current != nil && t.current.known
+	if t.current == nil || !t.current.known {
+		return nil
+	}
+	return t.current
 }
 
 // Known reports whether ctx's call must not retry: it began in a known outage that has not ended, or it
@@ -187,9 +184,6 @@ func (t *Tracker) noteFailure(sent time.Time, err error) {
 func (t *Tracker) probe(ctx context.Context, o *outage) {
 	ctx = context.WithValue(ctx, callKey{}, call{t, o})
 	for pace.Sleep(ctx, probeInterval) && !o.ended.Load() {
-		if o.patient.Load() > 0 { // such a call is a probe already
-			continue
-		}
 		sent := time.Now()
 		attempt, cancel := context.WithTimeout(ctx, Pause)
 		err := t.Probe(attempt)

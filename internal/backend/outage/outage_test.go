@@ -3,6 +3,7 @@ package outage_test
 import (
 	"context"
 	"errors"
+	"sync"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -88,16 +89,21 @@ func TestCallThatBeganEarlyStaysPatient(t *testing.T) {
 	})
 }
 
-func TestPatientCallReplacesTheProbes(t *testing.T) {
+func TestImpatientCallsMakeNoOutageKnown(t *testing.T) {
 	run(t, func(t *testing.T, s *server) {
-		s.failFor(t.Context(), 0)
-		_ = s.Do(t.Context(), func(context.Context) error {
-			time.Sleep(time.Minute - moment)
-			return nil
-		})
-		time.Sleep(2 * moment)
-		if n := s.requests.Load(); n != 2 {
-			t.Errorf("got %d requests, want the first call's, and one probe after the second call", n)
+		s.latency.Store(int64(4 * time.Second))
+		var calls sync.WaitGroup
+		defer calls.Wait()
+		for i := range 200 {
+			calls.Go(func() {
+				ctx, cancel := context.WithTimeout(pace.Persist(t.Context()), 3*time.Second)
+				defer cancel()
+				_ = s.Read(ctx, s.request)
+			})
+			time.Sleep(300 * time.Millisecond)
+			if s.isKnown(t.Context()) {
+				t.Fatalf("it is known after %d calls", i+1)
+			}
 		}
 	})
 }

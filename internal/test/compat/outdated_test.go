@@ -7,12 +7,19 @@ var outdated = map[*release]map[string]string{
 		"job.TestSkipAtABoundaryWarns": "that warning comes with the next run, once the skip is known to have cost one",
 		"etcdbackend.TestFullDatabase": fullEtcd,
 		"kubebackend.TestInPod":        emptyCA,
+		"kubebackend.TestRetryAfter":   probes,
 	},
 	release5: {
 		"sqlbackend.TestLastConnectionOutlivesItsTimers": "the spare stands in for a refused login, and not for a failed dial",
+		"kubebackend.TestRetryAfter":                     probes,
+	},
+	release6: {
+		"kubebackend.TestRetryAfter": probes,
 	},
 }
 
 const fullEtcd = "a full database is an outage, and not a configuration error"
 
 const emptyCA = "a ca.crt that is empty while it is replaced no longer fails a call"
+
+const probes = "an outage's probe also reads once the pause has ended, because a running call may leave before its reply"

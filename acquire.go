@@ -165,8 +165,7 @@ func (c *Client) attempt(ctx, wait context.Context, name string, slot int, s *se
 		}
 	}
 	if granted || !c.isDefiniteRefusal(wait, err, s) {
-		shard := c.renewer.shard(Lease{Key: req.Key, ID: req.ID})
-		c.withdraw(ctx, req, shard, s)
+		c.withdraw(ctx, Lease{Key: req.Key, ID: req.ID}, s)
 	}
 	return nil, err
 }
@@ -248,15 +247,4 @@ func (c *Client) waitError(wait context.Context, key string, err error) error {
 		return err
 	}
 	return &Error{Op: "acquire", Key: key, Err: err}
-}
-
-// withdraw undoes a request whose outcome is unknown, in the background.
-func (c *Client) withdraw(ctx context.Context, req Request, shard string, s *settings) {
-	c.cleanups.add(ctx, cleanupClass{shard: shard}, s.releaseTimeout, func(ctx context.Context) {
-		err := c.releaseLease(ctx, Lease{Key: req.Key, ID: req.ID}, s)
-		if err != nil && !errors.Is(err, ErrLost) {
-			s.logger.WarnContext(ctx, "could not withdraw a failed acquire; any lock it was granted will expire",
-				"key", req.Key, "error", err)
-		}
-	})
 }

@@ -58,6 +58,7 @@ type cleanups struct {
 type cleanupClass struct {
 	shard   string // see Sharder
 	expired bool   // the lease blocks nobody any more, so only the backend's own state is left
+	overdue bool   // a withdrawal that has outlasted the release timeout
 }
 
 func (c cleanupClass) maxWorkers() int {

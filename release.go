@@ -115,7 +115,7 @@ func (l *Lock) giveUp(ctx context.Context, minHold time.Duration) error {
 	if l.settings.permits > 1 { // a permit is offered to the next caller only after its release
 		ctx = backlog.With(ctx, func() []time.Time { return l.client.semaphores.deadlines(l) })
 	}
-	err = l.client.repeatRelease(ctx, l.lease, tries, l.settings)
+	err = l.client.repeatRelease(ctx, l.lease, &tries, l.settings)
 	l.forget()
 	if errors.Is(err, ErrLost) {
 		return l.explainMissingLease()
@@ -158,12 +158,12 @@ func (c *Client) releaseLease(ctx context.Context, lease Lease, s *settings) err
 	tries := s.newAttempts(0, 0)
 	tries.deadline, _ = ctx.Deadline()
 	tries.retryUntil = tries.deadline
-	return c.repeatRelease(ctx, lease, tries, s)
+	return c.repeatRelease(ctx, lease, &tries, s)
 }
 
-// repeatRelease retries until the server replies or the attempts are used up. ErrLost counts as a loss
-// only on the first attempt. On a retry, it is taken to mean that an earlier attempt succeeded.
-func (c *Client) repeatRelease(ctx context.Context, lease Lease, tries attempts, s *settings) error {
+// repeatRelease retries until the server replies, the attempts are used up or ctx is done. ErrLost counts
+// as a loss only on the first attempt. On a retry, it is taken to mean that an earlier attempt succeeded.
+func (c *Client) repeatRelease(ctx context.Context, lease Lease, tries *attempts, s *settings) error {
 	backoff := pace.Backoff{Min: s.releaseTimeout / firstRetryDivisor, Max: s.releaseTimeout / lastRetryDivisor}
 	for retries := 0; ; retries++ {
 		call, cancel := context.WithTimeout(ctx, tries.begin(ctx))
@@ -178,10 +178,9 @@ func (c *Client) repeatRelease(ctx context.Context, lease Lease, tries attempts,
 			return err
 		}
 		delay := pace.Jitter(backoff.Delay(retries))
-		if !tries.retryAfter(delay) {
+		if !tries.retryAfter(delay) || !pace.Sleep(ctx, delay) {
 			return markSilence(err)
 		}
-		pace.Sleep(ctx, delay)
 	}
 }
 

@@ -18,11 +18,17 @@ const (
 	priorities          // the number of priorities
 )
 
+// maxOvertakes is how many statements other than renewals may pass the clean-up. One in eight is then its
+// own, which deletes rows about as fast as groups can add them.
+const maxOvertakes = 7
+
 // places is a semaphore whose places are numbered. It serves waiters by priority, and then in order.
 type places struct {
 	mu      sync.Mutex
 	free    []int
 	waiting [priorities]list.List // of chan int
+
+	overtakes int // of a waiting clean-up, since it was last served
 }
 
 func newPlaces(n int) *places {
@@ -68,11 +74,30 @@ func (s *places) allTaken() bool {
 func (s *places) put(place int) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	for p := range s.waiting {
-		if first := s.waiting[p].Front(); first != nil {
-			s.waiting[p].Remove(first).(chan int) <- place
-			return
-		}
+	next, ok := s.next()
+	if !ok {
+		s.free = append(s.free, place)
+		return
 	}
-	s.free = append(s.free, place)
+	queue := &s.waiting[next]
+	queue.Remove(queue.Front()).(chan int) <- place
+}
+
+// next chooses the priority to serve, or returns false if nobody waits. The caller holds s.mu.
+func (s *places) next() (_ priority, ok bool) {
+	first := renewing
+	for first < priorities && s.waiting[first].Len() == 0 {
+		first++
+	}
+	switch {
+	case first == priorities:
+		return 0, false
+	case first == renewing, s.waiting[collecting].Len() == 0:
+		return first, true
+	case first == collecting, s.overtakes == maxOvertakes:
+		s.overtakes = 0
+		return collecting, true
+	}
+	s.overtakes++
+	return first, true
 }

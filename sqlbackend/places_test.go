@@ -3,6 +3,7 @@ package sqlbackend
 import (
 	"context"
 	"slices"
+	"sync"
 	"testing"
 	"testing/synctest"
 
@@ -29,6 +30,35 @@ func TestPlacesServeRenewalsFirst(t *testing.T) {
 		s.put(place)
 		if got := []priority{<-served, <-served, <-served, <-served}; !slices.IsSorted(got) {
 			t.Errorf("served in the order %v", got)
+		}
+	})
+}
+
+func TestCleanUpGetsAShareBehindRenewals(t *testing.T) {
+	faketime.Test(t, func(t *testing.T) {
+		s := newPlaces(1)
+		place, _ := s.take(t.Context(), reading)
+		var served []priority
+		var waiters sync.WaitGroup
+		for p, n := range map[priority]int{renewing: 20, writing: 10, reading: 10, collecting: 2} {
+			for range n {
+				waiters.Go(func() {
+					place, _ := s.take(t.Context(), p)
+					served = append(served, p)
+					s.put(place)
+				})
+			}
+		}
+		synctest.Wait()
+		s.put(place)
+		waiters.Wait()
+		times := func(n int, p priority) []priority { return slices.Repeat([]priority{p}, n) }
+		want := slices.Concat(times(20, renewing),
+			times(7, writing), times(1, collecting),
+			times(3, writing), times(4, reading), times(1, collecting),
+			times(6, reading))
+		if !slices.Equal(served, want) {
+			t.Errorf("served in the order %v, want %v", served, want)
 		}
 	})
 }

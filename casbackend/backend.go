@@ -53,12 +53,13 @@ type Backend struct {
 	allowance  time.Duration // its resolution and skew
 	prunes     bool          // records are deleted without a floor
 
-	finished  backend.Finished      // requests that must not be granted again
-	released  backend.Finished      // leases that this Backend has released, or may have
-	releases  recent[*lastRelease]  // by key; see turn.go
-	demands   recent[*demand]       // by key; see notice.go
-	limits    recent[time.Duration] // by key; see caller.go
-	senders   recent[string]        // by the ID of a Transfer's request, the ID whose record it replaces
+	finished  backend.Finished           // requests that must not be granted again
+	released  backend.Finished           // leases that this Backend has released, or may have
+	releases  recent[*lastRelease]       // by key; see turn.go
+	demands   recent[*demand]            // by key; see notice.go
+	limits    recent[time.Duration]      // by key; see caller.go
+	senders   recent[string]             // by the ID of a Transfer's request, the ID whose record it replaces
+	abandoned recent[*backend.Abandoned] // by request ID; see granter.go
 	received  backend.Received
 	waiters   waiters
 	followers followers
@@ -83,6 +84,7 @@ func New(ctx context.Context, store Store, opts Options) (*Backend, error) {
 	b := &Backend{store: store, opts: opts, gate: backend.NewGate(), wrote: make(chan struct{}, 1)}
 	b.outages = &outage.Tracker{Gate: b.gate, Probe: b.probe}
 	b.senders.lifetime = senderLifetime
+	b.abandoned.lifetime = backend.FinishedFor
 	b.followers.byKey = make(map[string]*follower)
 	b.releases.lifetime = max(b.turnLength(), pace.Silence)
 	b.demands.lifetime = b.turnLength()

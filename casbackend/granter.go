@@ -21,6 +21,8 @@ type granter interface {
 	//
 	// It returns errors.ErrUnsupported if it sent nothing and Get should be used. It MUST do so if
 	// g.Finished returns true, and MUST call that only when a Bar would already cover the request.
+	//
+	// If ctx ends first, the error may be a *backend.Abandoned.
 	Grant(ctx context.Context, g backend.Grant) (seen Entry, _ Version, _ error)
 
 	// Bar makes sure that no earlier Grant with g.ID writes the key, unless it has already read it.
@@ -37,6 +39,7 @@ func (a *acquisition) grantInOneStep(ctx context.Context, lease *locker.Lease) e
 	if !ok {
 		return errReadFirst
 	}
+	a.abandoned.forget(lease.ID) // it says nothing about this attempt
 	g := backend.Grant{Key: lease.Key, ID: lease.ID, Holder: lease.Holder, TTL: lease.TTL}
 	g.Finished = func() bool { return a.finished.Has(g.ID) }
 	err := within(ctx, attemptTimeout, func(ctx context.Context) error {
@@ -44,6 +47,10 @@ func (a *acquisition) grantInOneStep(ctx context.Context, lease *locker.Lease) e
 		seen, version, err := store.Grant(ctx, g)
 		if errors.Is(err, errors.ErrUnsupported) {
 			return errReadFirst
+		}
+		if abandoned, ok := errors.AsType[*backend.Abandoned](err); ok {
+			a.abandoned.put(g.ID, abandoned)
+			err = abandoned.Err
 		}
 		outage.Note(ctx, start, err)
 		switch {
@@ -72,6 +79,12 @@ func (a *acquisition) grantInOneStep(ctx context.Context, lease *locker.Lease) e
 		return errReadFirst
 	}
 	return err
+}
+
+// isUndone reports whether the store has itself withdrawn a request whose caller left.
+func (b *Backend) isUndone(ctx context.Context, id string) bool {
+	abandoned, ok := b.abandoned.get(id)
+	return ok && abandoned.Undone(ctx)
 }
 
 // bar stops the one-step grants of a request that are still in flight.

@@ -57,6 +57,7 @@ func New(ctx context.Context, db *sql.DB, dialect Dialect, opts Options) (*Backe
 	s.logger = cmp.Or(opts.Logger, slog.New(slog.DiscardHandler))
 	s.durability.logger = s.logger
 	s.grantGroups = newGrouper(s.pool, reading, s.sendGrantGroup)
+	s.grantGroups.undo = s.undoGrants
 	s.releaseGroups = newGrouper(s.pool, writing, s.sendReleaseGroup)
 	var b *Backend
 	if err != nil {

@@ -39,7 +39,8 @@
 // for a connection. A single grant and a group have the same SQL but for the list of requests. Grouped
 // releases have a statement of their own, with the same conditions. Every condition applies to each row.
 // If a group's outcome is unknown, so is that of each member, which is then read, repeated or withdrawn
-// like a single call.
+// like a single call. If members leave a group of grants before its reply, the group releases their rows
+// together, each over the version that it has written. Those members never see their grants.
 //
 // Groups cannot deadlock. A group of releases waits for no row. A group of grants waits only for rows
 // that were missing when it read, in key order, and for at most 100 ms each.

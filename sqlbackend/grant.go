@@ -5,6 +5,7 @@ import (
 	"crypto/rand"
 	"database/sql"
 	"errors"
+	"maps"
 	"time"
 
 	"github.com/locker/locker/casbackend"
@@ -62,6 +63,9 @@ type grantReply struct {
 	version casbackend.Version // empty unless it wrote the row
 }
 
+// token returns the token that the statement has written, if it wrote the row.
+func (r grantReply) token() uint64 { return max(r.seen.Token+1, uint64(r.seen.Now.UnixMicro())) }
+
 // Grant implements casbackend's internal interface for a grant in one step.
 func (s *store) Grant(ctx context.Context, g backend.Grant) (casbackend.Entry, casbackend.Version, error) {
 	if s.sql.grant == "" {
@@ -108,6 +112,31 @@ func (s *store) sendGrantGroup(c session, requests []backend.Grant) (map[string]
 		textArray(admitted, func(g backend.Grant) string { return g.ID }),
 		byteaArray(admitted, func(g backend.Grant) string { return g.Holder }),
 		bigintArray(admitted, func(g backend.Grant) int64 { return int64(g.TTL) }))
+}
+
+// undoGrants releases, in one statement, what a group has granted to requests whose callers have left. It
+// returns the keys that need no withdrawal: those that it has released, and those that others hold.
+func (s *store) undoGrants(ctx context.Context, requests []backend.Grant, replies map[string]grantReply) map[string]struct{} {
+	undone := make(map[string]struct{}, len(requests))
+	var releases []write
+	for _, g := range requests {
+		reply := replies[g.Key]
+		switch {
+		case reply.version != "":
+			released := casbackend.Record{Token: reply.token()}
+			releases = append(releases, write{Record: released, key: g.Key, old: reply.version, version: casbackend.Version(rand.Text())})
+		case isHeld(reply.seen) && reply.seen.ID != g.ID:
+			undone[g.Key] = struct{}{}
+		}
+	}
+	if len(releases) == 0 {
+		return undone
+	}
+	written, err := trusted(ctx, s, writing, func(c session) (map[string]struct{}, error) { return s.sendReleaseGroup(c, releases) })
+	if err == nil {
+		maps.Copy(undone, written)
+	}
+	return undone
 }
 
 // sendGrant executes a statement from postgresGrant, and returns the replies by key. The requests have

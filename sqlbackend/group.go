@@ -29,7 +29,7 @@ var (
 
 // grouper lets requests for different keys share a statement and its commit.
 //
-//	gathering ──connection──► sealed and sent ──reply or error──► done
+//	gathering ──connection──► sealed and sent ──reply or error──► done ──undo──► settled
 //
 // A group gathers members only while it waits for a connection, as each of them would have had to. It
 // is sent once, and takes one place in the pool.
@@ -41,6 +41,9 @@ type grouper[Request, Reply any] struct {
 	// send executes one statement for requests in key order. It returns the replies by key, and may
 	// leave out a key that it has not written.
 	send func(session, []Request) (map[string]Reply, error)
+	// undo takes back what a statement has done for the members that left after it was sent. It gets their
+	// replies, and returns the keys that need no withdrawal. It may be nil.
+	undo func(context.Context, []Request, map[string]Reply) map[string]struct{}
 
 	mu        sync.Mutex
 	gathering *group[Request, Reply] // the group that new requests join, or nil
@@ -50,13 +53,17 @@ type grouper[Request, Reply any] struct {
 type group[Request, Reply any] struct {
 	// These are guarded by grouper.mu.
 	members map[string]Request // by key
-	sealed  bool               // members can no longer join or leave
+	sealed  bool               // members can no longer be added or removed
+	left    []Request          // the members that have left since, and will never read their replies
 
 	cancel context.CancelFunc // ends the wait for a connection
 
 	done    chan struct{} // closed when replies and inDoubt are set
 	replies map[string]Reply
 	inDoubt bool // the statement's outcome is unknown
+
+	settled chan struct{}       // closed when undone is set
+	undone  map[string]struct{} // the result of undo
 }
 
 // newGrouper returns a grouper that is in use while all of the pool's places are taken.
@@ -65,7 +72,7 @@ func newGrouper[Request, Reply any](p *pool, priority priority, send func(sessio
 }
 
 // do sends a request as part of a group, and returns its reply. The error is errAlone, errInDoubt or
-// that of ctx. As in run, the last matches locker.ErrRefused if the request will never be sent.
+// that of ctx; see leave.
 func (g *grouper[Request, Reply]) do(ctx context.Context, key string, request Request) (none Reply, _ error) {
 	if !g.mustWait() || ctx.Err() != nil {
 		return none, errAlone
@@ -77,10 +84,7 @@ func (g *grouper[Request, Reply]) do(ctx context.Context, key string, request Re
 	select {
 	case <-joined.done:
 	case <-ctx.Done():
-		if g.leave(joined, key) {
-			return none, backend.Refused(ctx.Err())
-		}
-		return none, ctx.Err()
+		return none, g.leave(joined, key, ctx.Err())
 	}
 	reply, replied := joined.replies[key]
 	switch {
@@ -113,27 +117,36 @@ func (g *grouper[Request, Reply]) join(key string, request Request) *group[Reque
 // start returns an empty group that waits for a connection, or nil if the pool is closed.
 func (g *grouper[Request, Reply]) start() *group[Request, Reply] {
 	ctx, cancel := context.WithCancel(g.pool.gate.Context()) // it belongs to none of the members
-	next := &group[Request, Reply]{members: map[string]Request{}, cancel: cancel, done: make(chan struct{})}
-	if started := g.pool.gate.Go(func(context.Context) { g.run(ctx, next) }); !started {
+	next := &group[Request, Reply]{members: map[string]Request{}, cancel: cancel, done: make(chan struct{}), settled: make(chan struct{})}
+	started := g.pool.gate.Go(func(lifetime context.Context) {
+		g.run(ctx, next)
+		g.settle(lifetime, next)
+	})
+	if !started {
 		cancel()
 		return nil
 	}
 	return next
 }
 
-// leave takes a request out of its group. It returns false if it is too late for that.
-func (g *grouper[Request, Reply]) leave(from *group[Request, Reply], key string) bool {
+// leave returns the error for a member whose context has ended with cause. As in run, it matches
+// locker.ErrRefused if the request will never be sent.
+func (g *grouper[Request, Reply]) leave(from *group[Request, Reply], key string, cause error) error {
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	if from.sealed {
-		return false
+	switch {
+	case !from.sealed:
+		delete(from.members, key)
+		if len(from.members) == 0 {
+			g.sealLocked(from)
+			from.cancel()
+		}
+		return backend.Refused(cause)
+	case g.undo == nil:
+		return cause
 	}
-	delete(from.members, key)
-	if len(from.members) == 0 {
-		g.sealLocked(from)
-		from.cancel()
-	}
-	return true
+	from.left = append(from.left, from.members[key])
+	return &backend.Abandoned{Err: cause, Undone: func(ctx context.Context) bool { return from.awaitUndo(ctx, key) }}
 }
 
 // seal ends a group's gathering. Its members can then be read without g.mu.
@@ -173,6 +186,35 @@ func (g *grouper[Request, Reply]) run(ctx context.Context, next *group[Request, 
 		next.replies = replies
 	}
 	next.inDoubt = sent && mayHaveWritten(err) && !refusesRow(err)
+}
+
+// settle undoes the writes for the members that have left so far. Withdrawn one by one, they could not
+// keep up with the groups.
+func (g *grouper[Request, Reply]) settle(ctx context.Context, done *group[Request, Reply]) {
+	defer close(done.settled)
+	g.mu.Lock()
+	left := done.left
+	g.mu.Unlock()
+	if len(left) > 0 {
+		done.undone = g.undo(ctx, left, done.replies)
+	}
+}
+
+// awaitUndo reports whether a member that has left needs no withdrawal. It leaves time for one, because
+// the statement may be stuck in the network, and must then be barred.
+func (g *group[Request, Reply]) awaitUndo(ctx context.Context, key string) (undone bool) {
+	limit := overdue
+	if deadline, ok := ctx.Deadline(); ok {
+		limit = min(limit, time.Until(deadline)/2)
+	}
+	ctx, cancel := context.WithTimeout(ctx, limit)
+	defer cancel()
+	select {
+	case <-g.settled:
+		_, undone = g.undone[key]
+	case <-ctx.Done():
+	}
+	return undone
 }
 
 // refusesRow reports whether a value, a constraint or a trigger has made the server roll a statement back.

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"io"
 	"net"
+	"strconv"
 	"strings"
 	"sync/atomic"
 	"testing"
@@ -170,6 +171,47 @@ func (d database) testWithdrawalFromRunningGroup(t *testing.T) {
 	succeed(t, withdrawal)
 	wantHeld(t, b, succeed(t, staying...)...)
 	wantFree(t, b, "a", "z")
+}
+
+func (d database) testGroupUndoesDepartedMembers(t *testing.T) {
+	b := open(t, d.url+"&table=departed", locker.Config{})
+	held := acquire(t, b, "held")
+	awaitStall, resume := d.stallGroup(t, "departed")
+	ctx, cancel := context.WithCancel(t.Context())
+	reqs := requests("a", "held", "retried", "z")
+	free := b.TakePlaces()
+	var leaving []<-chan result
+	for _, req := range reqs {
+		leaving = append(leaving, startAcquire(ctx, b, req))
+	}
+	staying := startAcquire(t.Context(), b, request("stall"))
+	awaitGathered(t, b, len(reqs)+1)
+	free()
+	awaitStall()
+	cancel()
+	for _, call := range leaving {
+		wantFailure(t, call, context.Canceled)
+	}
+	resume()
+	stayed := succeed(t, staying)[0]
+	servertest.Eventually(t, "the group has released three rows", func() bool { return d.count(t, "departed WHERE lock_key <> '' AND ttl_ns = 0") == 3 })
+	wantHeld(t, b, held, stayed)
+	if n := d.count(t, "(SELECT DISTINCT xmin::text FROM departed WHERE lock_key <> '' AND ttl_ns = 0) commits"); n != 1 {
+		t.Errorf("the releases took %d commits", n)
+	}
+	if n := d.count(t, "departed WHERE lock_key <> '' AND token < "+strconv.FormatUint(stayed.Token, 10)+" AND ttl_ns = 0"); n != 0 {
+		t.Errorf("%d releases have lowered their tokens", n)
+	}
+
+	withdraw := func(req locker.Request) error { return b.Release(t.Context(), locker.Lease{Key: req.Key, ID: req.ID}) }
+	free = b.TakePlaces() // these need no statement
+	succeed(t, start(func() (locker.Lease, error) { return locker.Lease{}, errors.Join(withdraw(reqs[0]), withdraw(reqs[1])) }))
+	free()
+
+	// A request that is repeated has a grant of which the group knows nothing.
+	_, err := b.Acquire(t.Context(), reqs[2])
+	check(t, errors.Join(err, withdraw(reqs[2])))
+	wantFree(t, b, "a", "retried", "z")
 }
 
 func (d database) testLateGroupIsBarred(t *testing.T) {

@@ -30,6 +30,7 @@ func TestGroups(t *testing.T) {
 	t.Run("SilentDial", d.testGroupWithSilentDial)
 	t.Run("CanceledCaller", d.testCanceledMember)
 	t.Run("WithdrawalInFlight", d.testWithdrawalFromRunningGroup)
+	t.Run("DepartedMembers", d.testGroupUndoesDepartedMembers)
 	t.Run("LateStatement", d.testLateGroupIsBarred)
 	t.Run("LostReply", d.testGroupLosesReply)
 	t.Run("Crash", d.testCrashDuringGroup)

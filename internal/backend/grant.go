@@ -1,6 +1,9 @@
 package backend
 
-import "time"
+import (
+	"context"
+	"time"
+)
 
 // Grant is a request that a casbackend Store reads and grants in one step. Because the type is
 // internal, only the stores of this module can offer that.
@@ -10,3 +13,14 @@ type Grant struct {
 	// Finished reports whether the request has been released or withdrawn.
 	Finished func() bool
 }
+
+// Abandoned is the error of a [Grant] whose caller has left while the store awaits the reply. The store
+// then takes back by itself whatever it has granted.
+type Abandoned struct {
+	Err error // of the caller's context
+	// Undone waits briefly for that, and reports whether the request needs no withdrawal.
+	Undone func(context.Context) bool
+}
+
+func (a *Abandoned) Error() string { return a.Err.Error() }
+func (a *Abandoned) Unwrap() error { return a.Err }

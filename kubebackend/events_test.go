@@ -66,6 +66,7 @@ func startBalancer(t *testing.T, http2 bool) (*balancer, *kubebackend.Backend) {
 func hang(_ http.ResponseWriter, r *http.Request) {
 	_, _ = io.Copy(io.Discard, r.Body)
 	<-r.Context().Done()
+	panic(http.ErrAbortHandler) // or a client that is closing its connection can still read an empty 200
 }
 
 func TestLeavesFaultyServer(t *testing.T) {

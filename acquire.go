@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"strings"
 	"time"
 
 	"github.com/google/uuid"
@@ -23,6 +24,7 @@ import (
 // Locks are not reentrant. Acquire fails at once if ctx is the context of a lock on the same key, or
 // only adds values to it. With any other context it waits until that lock is released.
 func (c *Client) Acquire(ctx context.Context, key string, opts ...Option) (*Lock, error) {
+	key = strings.Clone(key)
 	s, err := with(c.defaults, opts)
 	if err != nil {
 		return nil, &Error{Op: "acquire", Key: key, Err: err}

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"iter"
+	"strings"
 	"time"
 
 	"github.com/locker/locker/internal/pace"
@@ -34,6 +35,7 @@ type Holding struct {
 // can hold it. The error matches [errors.ErrUnsupported] if the backend is not an [Inspector]. For a
 // semaphore, use [Client.InspectPermits].
 func (c *Client) Inspect(ctx context.Context, key string) (Holding, error) {
+	key = strings.Clone(key)
 	holding, err := c.inspectServer(ctx, key)
 	if err != nil {
 		return holding, err
@@ -78,6 +80,7 @@ func (c *Client) addLocalWaiters(key string, holding Holding) Holding {
 // yields the next result even if the holder is the same. It ends after an error that is permanent:
 // ctx is done, the Client is closed, an argument is invalid, or the backend is not an [Inspector].
 func (c *Client) Watch(ctx context.Context, key string, every time.Duration) iter.Seq2[Holding, error] {
+	key = strings.Clone(key)
 	return func(yield func(Holding, error) bool) {
 		if err := c.checkWatch(key, every); err != nil {
 			yield(Holding{}, &Error{Op: "watch", Key: key, Err: err})
@@ -174,6 +177,7 @@ func (c *Client) List(ctx context.Context) iter.Seq2[Holding, error] {
 // The holder sees a loss, possibly after the next holder has started. If the lock belongs to this
 // Client, it has ended when Break returns nil. To pass a lock to another process, use [Lock.Detach].
 func (c *Client) Break(ctx context.Context, key string, token uint64) error {
+	key = strings.Clone(key)
 	return administer(ctx, c, "break", key, func(ctx context.Context, backend Breaker) error {
 		if err := checkKey(key); err != nil {
 			return &Error{Op: "break", Key: key, Err: fmt.Errorf("%w: %w", err, ErrLost)}

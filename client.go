@@ -13,6 +13,9 @@ import (
 
 // Client acquires locks from a [Locker], renews them, and cancels their contexts when they are lost.
 // It is safe for concurrent use. A program needs one Client for each lock server.
+//
+// Its methods and options copy the strings that they are passed. A caller may thus reuse a key's memory once
+// the call has returned, as some web frameworks do.
 type Client struct {
 	locker   Locker
 	owned    bool      // Open created the Locker, so Close closes it

@@ -58,6 +58,7 @@ func (e *DoError) Unwrap() []error {
 //
 // Canceling ctx is not a loss. If work panics, the lock is released and the panic continues.
 func (c *Client) Do(ctx context.Context, key string, work func(ctx context.Context, lock *Lock) error, opts ...DoOption) error {
+	key = strings.Clone(key)
 	return c.do(ctx, key, work, opts, func(s *settings) (*Lock, error) { return c.acquire(ctx, OpDo, key, s) })
 }
 

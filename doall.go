@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"strings"
 	"sync"
 	"time"
 
@@ -28,6 +29,9 @@ const MaxKeys = 64
 // [CompensationTokens] gives it the tokens of all keys.
 func (c *Client) DoAll(ctx context.Context, keys []string, work func(ctx context.Context, locks map[string]*Lock) error, opts ...DoOption) error {
 	keys = slices.Compact(slices.Sorted(slices.Values(keys)))
+	for i, key := range keys {
+		keys[i] = strings.Clone(key)
+	}
 	s, err := with(c.defaults, opts)
 	switch {
 	case err != nil:

@@ -1,6 +1,9 @@
 package locker
 
-import "sync"
+import (
+	"strings"
+	"sync"
+)
 
 // Guard protects a resource in this process from writes with stale fencing tokens. Backends provide
 // guards for the data on their servers. The zero value is ready to use, and a Guard is safe for
@@ -22,6 +25,7 @@ type guarded struct {
 // Do records the token even if write fails. A Guard never forgets a key, so its memory grows with
 // the number of keys.
 func (g *Guard) Do(key string, token uint64, write func() error) error {
+	key = strings.Clone(key)
 	g.mu.Lock()
 	if g.newest == nil {
 		g.newest = make(map[string]*guarded)

@@ -3,6 +3,7 @@ package locker
 import (
 	"context"
 	"errors"
+	"strings"
 	"time"
 )
 
@@ -23,6 +24,7 @@ const maxLeadErrors = 3
 //   - An error other than an outage, such as a missing permission, if its first three campaigns all
 //     fail with one. Later errors are logged and retried.
 func (c *Client) Lead(ctx context.Context, key string, fn func(ctx context.Context, lock *Lock) error, opts ...DoOption) error {
+	key = strings.Clone(key)
 	s, err := with(c.defaults, opts)
 	if err == nil {
 		err = c.checkLead(ctx, key, fn, s)

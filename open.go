@@ -12,6 +12,7 @@ import (
 	"regexp"
 	"runtime"
 	"slices"
+	"strings"
 	"sync"
 
 	"github.com/locker/locker/internal/lockurl"
@@ -54,6 +55,7 @@ var builtinFunc = regexp.MustCompile(`^` + regexp.QuoteMeta(reflect.TypeFor[Conf
 // whichever comes first. The exceptions are file, mem, etcd, postgres, postgresql, redis, redlock,
 // redis+unix, redis+sentinel, redis+cluster and their TLS forms.
 func Register(scheme string, open func(context.Context, Config) (Locker, error)) {
+	scheme = strings.Clone(scheme)
 	switch {
 	case !lockurl.ValidScheme(scheme):
 		panic(fmt.Sprintf("locker: Register(%q): a scheme begins with a lower-case letter "+
@@ -143,6 +145,7 @@ func connect(ctx context.Context, rawURL string, s *settings) (Locker, error) {
 // OpenLocker is like [Open] but returns the backend itself, for programs that wrap it before
 // calling [New]. cfg.Dial and cfg.Logger may be nil, and cfg.URL is ignored.
 func OpenLocker(ctx context.Context, rawURL string, cfg Config) (Locker, error) {
+	rawURL = strings.Clone(rawURL)
 	openers.RLock()
 	registered := maps.Clone(openers.byScheme)
 	openers.RUnlock()

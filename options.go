@@ -7,6 +7,7 @@ import (
 	"log/slog"
 	"math"
 	"os"
+	"strings"
 	"time"
 	"unicode/utf8"
 )
@@ -228,6 +229,7 @@ func WithConnectWait(d time.Duration) Option {
 // WithHolder sets the label that identifies the holder in a [HeldError] and in [Client.Inspect].
 // The default is the host name and process ID.
 func WithHolder(label string) Option {
+	label = strings.Clone(label)
 	return option(func(s *settings) error {
 		if len(label) > MaxHolderLength || !utf8.ValidString(label) {
 			return fmt.Errorf("WithHolder: the label must be UTF-8 of at most %d bytes", MaxHolderLength)

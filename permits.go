@@ -49,6 +49,7 @@ func (l *Lock) Slot() int { return l.slot }
 // InspectPermits returns the holders of a semaphore with n permits, in the order of their slots. It
 // calls [Client.Inspect] for each slot, so the result is not a snapshot of one moment.
 func (c *Client) InspectPermits(ctx context.Context, key string, n int) ([]Holding, error) {
+	key = strings.Clone(key)
 	s := settings{ttl: MinTTL} // validateKey needs a valid TTL
 	permitsErr := WithPermits(n).apply(&s)
 	if err := errors.Join(permitsErr, s.validateKey(key)); err != nil {

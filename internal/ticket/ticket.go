@@ -28,9 +28,10 @@ func (f Fields) String() string {
 
 var errMalformed = errors.New(`the ticket is malformed: it must be the whole text, which starts with "` + magic + `:"`)
 
-// Parse reads a ticket. It ignores white space around it, such as the newline in a file.
+// Parse reads a ticket. It ignores white space around it, such as the newline in a file. The result
+// shares no memory with text.
 func Parse(text string) (Fields, error) {
-	text = strings.TrimSpace(text)
+	text = strings.Clone(strings.TrimSpace(text))
 	parts := strings.Split(text, ":")
 	if len(parts) != 4 {
 		return Fields{}, errMalformed

@@ -2,6 +2,7 @@ package locker
 
 import (
 	"context"
+	"runtime/debug"
 	"time"
 
 	"github.com/locker/locker/internal/pace"
@@ -12,8 +13,10 @@ import (
 // on in the background. A healthy server replies sooner, so a canceled call still leaves the key free.
 //
 // If the chore panics while the caller waits, as an observer may, the panic continues in the caller.
-func runChore(ctx context.Context, chore func() error) error {
+// Otherwise it is logged. The caller has added the chore to the Client's work.
+func (l *Lock) runChore(ctx context.Context, chore func() error) error {
 	if ctx.Done() == nil {
+		defer l.client.work.Done()
 		return chore()
 	}
 	type outcome struct {
@@ -25,13 +28,14 @@ func runChore(ctx context.Context, chore func() error) error {
 	defer close(callerLeft)
 	silentAt := time.Now().Add(pace.Silence)
 	go func() {
+		defer l.client.work.Done()
 		var out outcome
 		defer func() {
 			out.panicked = recover()
 			select {
 			case outcomes <- out:
 			case <-callerLeft:
-				repanic(out.panicked)
+				l.logPanic(out.panicked)
 			}
 		}()
 		out.err = chore()
@@ -56,5 +60,19 @@ func runChore(ctx context.Context, chore func() error) error {
 func repanic(recovered any) {
 	if recovered != nil {
 		panic(recovered)
+	}
+}
+
+// withoutCaller calls the observer through report, in a goroutine whose panic no caller could recover.
+func (l *Lock) withoutCaller(report func()) {
+	defer func() { l.logPanic(recover()) }()
+	report()
+}
+
+// logPanic logs a panic, given the result of recover. It must run in the function that has recovered, while
+// the stack still shows the cause.
+func (l *Lock) logPanic(recovered any) {
+	if recovered != nil {
+		l.settings.logger.ErrorContext(l.ctx, "panic in the background", "key", l.Key(), "panic", recovered, "stack", string(debug.Stack()))
 	}
 }

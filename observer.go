@@ -13,7 +13,8 @@ import (
 // continue, but their events are dropped once about a thousand are outstanding.
 //
 // Every successful EventAcquire is followed by exactly one EventRelease or EventLoss, unless the
-// Observer panics on it. The lock is then released, and the panic continues in the caller.
+// Observer panics on it. The lock is then released, and the panic continues in the caller. A panic
+// that no caller waits for, as in a renewal or a release in the background, is logged with its stack.
 type Observer func(ctx context.Context, event Event)
 
 // WithObserver sets the [Observer]. The lockerotel module provides one for OpenTelemetry.

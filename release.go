@@ -69,8 +69,7 @@ func (l *Lock) endOnce(wait context.Context, work error, dispose func() error) e
 
 	switch {
 	case earlierEnd == nil:
-		return runChore(wait, func() error {
-			defer l.client.work.Done()
+		return l.runChore(wait, func() error {
 			l.answer = dispose()
 			close(l.released)
 			l.reportEnd(l.answer, work, now.Mono)

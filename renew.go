@@ -151,7 +151,7 @@ func (r *renewer) report(ctx context.Context, req *renewal.Request[*Lock], sent 
 		l := a.lock
 		noLongerWanted := canceled || errors.Is(a.err, ErrReleased)
 		if !noLongerWanted {
-			l.observe(Event{Kind: EventRenew, Duration: took, Late: a.late, Err: a.err})
+			l.withoutCaller(func() { l.observe(Event{Kind: EventRenew, Duration: took, Late: a.late, Err: a.err}) })
 		}
 		if a.outcome == renewal.Failed {
 			l.settings.logger.WarnContext(ctx, "renewal failed", "key", l.Key(), "token", l.Token(), "deadline", a.deadline, "error", a.err)

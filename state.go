@@ -88,7 +88,7 @@ func (l *Lock) lose(reason Reason, now clock.Reading) {
 	l.client.work.Go(func() { // neither the scheduler nor an observer may be called under l.mu
 		l.client.renewer.Remove(&l.entry)
 		if published {
-			l.reportLoss()
+			l.withoutCaller(l.reportLoss)
 		}
 	})
 	l.leaveQueue()

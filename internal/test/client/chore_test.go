@@ -153,3 +153,43 @@ func TestObserverPanicDuringReleaseReachesTheCaller(t *testing.T) {
 		_ = relatives["Do"](t.Context(), c, func() error { return nil })
 	})
 }
+
+func TestObserverPanicWithoutACallerIsLogged(t *testing.T) {
+	for kind, cause := range map[locker.EventKind]func(*testing.T, *spy, *locker.Client){
+		locker.EventRelease: func(t *testing.T, s *spy, c *locker.Client) {
+			s.on("release", always(travels(1300*time.Millisecond, 0)))
+			ctx, cancel := context.WithCancel(t.Context())
+			matches(t, relatives["Do"](ctx, c, func() error { cancel(); return nil }), nil)
+		},
+		locker.EventRenew: func(t *testing.T, s *spy, c *locker.Client) {
+			lock := acquire(t, c)
+			s.at(2 * ttl)
+			matches(t, lock.Release(t.Context()), nil)
+		},
+		locker.EventLoss: func(t *testing.T, s *spy, c *locker.Client) {
+			acquire(t, c, locker.WithoutHeartbeat())
+			s.at(2 * ttl)
+		},
+	} {
+		t.Run(kind.String(), func(t *testing.T) {
+			bubble(t, func(t *testing.T) {
+				var log strings.Builder
+				s, c := setup(t, locker.WithLogger(slog.New(slog.NewTextHandler(&log, nil))), locker.WithObserver(panicOn(kind)))
+				cause(t, s, c)
+				matches(t, c.Close(), nil)
+				wantFree(t, s)
+				if !strings.Contains(log.String(), "panic=unfinished") || !strings.Contains(log.String(), "chore_test.go") {
+					t.Errorf("want the panic and its stack in the log: %s", &log)
+				}
+			})
+		})
+	}
+}
+
+func panicOn(kind locker.EventKind) locker.Observer {
+	return func(_ context.Context, e locker.Event) {
+		if e.Kind == kind {
+			panic(errUnfinished)
+		}
+	}
+}

@@ -49,8 +49,10 @@ func (a *acquisition) grantInOneStep(ctx context.Context, lease *locker.Lease) e
 			return errReadFirst
 		}
 		if abandoned, ok := errors.AsType[*backend.Abandoned](err); ok {
-			a.abandoned.put(g.ID, abandoned)
 			err = abandoned.Err
+			if !a.wrote { // the store knows nothing of an earlier write
+				a.abandoned.put(g.ID, abandoned)
+			}
 		}
 		outage.Note(ctx, start, err)
 		switch {

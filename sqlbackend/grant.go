@@ -115,17 +115,17 @@ func (s *store) sendGrantGroup(c session, requests []backend.Grant) (map[string]
 }
 
 // undoGrants releases, in one statement, what a group has granted to requests whose callers have left. It
-// returns the keys that need no withdrawal: those that it has released, and those that others hold.
+// returns the keys that need no withdrawal: those that it has released, and those that were not granted.
 func (s *store) undoGrants(ctx context.Context, requests []backend.Grant, replies map[string]grantReply) map[string]struct{} {
 	undone := make(map[string]struct{}, len(requests))
 	var releases []write
 	for _, g := range requests {
-		reply := replies[g.Key]
+		reply, replied := replies[g.Key]
 		switch {
 		case reply.version != "":
 			released := casbackend.Record{Token: reply.token()}
 			releases = append(releases, write{Record: released, key: g.Key, old: reply.version, version: casbackend.Version(rand.Text())})
-		case isHeld(reply.seen) && reply.seen.ID != g.ID:
+		case replied && reply.seen.ID != g.ID: // with that ID, an earlier call may hold the key
 			undone[g.Key] = struct{}{}
 		}
 	}

@@ -20,6 +20,10 @@ const maxGroup = 64
 // because the other connections may be working.
 const slowConnect = 250 * time.Millisecond
 
+// slowReply is how long the withdrawal of a member that has left waits for the group's reply. On a slow
+// server, statements of its own would only crowd out the other calls.
+const slowReply = 3 * time.Second
+
 // A group never fails a call, because one key may be at fault for all. It returns one of these errors
 // instead, and the call goes on by itself.
 var (
@@ -146,7 +150,8 @@ func (g *grouper[Request, Reply]) leave(from *group[Request, Reply], key string,
 		return cause
 	}
 	from.left = append(from.left, from.members[key])
-	return &backend.Abandoned{Err: cause, Undone: func(ctx context.Context) bool { return from.awaitUndo(ctx, key) }}
+	stuckAt := time.Now().Add(slowReply)
+	return &backend.Abandoned{Err: cause, Undone: func(ctx context.Context) bool { return from.awaitUndo(ctx, key, stuckAt) }}
 }
 
 // seal ends a group's gathering. Its members can then be read without g.mu.
@@ -200,21 +205,30 @@ func (g *grouper[Request, Reply]) settle(ctx context.Context, done *group[Reques
 	}
 }
 
-// awaitUndo reports whether a member that has left needs no withdrawal. It leaves time for one, because
-// the statement may be stuck in the network, and must then be barred.
-func (g *group[Request, Reply]) awaitUndo(ctx context.Context, key string) (undone bool) {
-	limit := overdue
-	if deadline, ok := ctx.Deadline(); ok {
-		limit = min(limit, time.Until(deadline)/2)
-	}
-	ctx, cancel := context.WithTimeout(ctx, limit)
+// awaitUndo reports whether a member that has left needs no withdrawal. It gives up if the statement has
+// had no reply by stuckAt, because it must then be barred.
+func (g *group[Request, Reply]) awaitUndo(ctx context.Context, key string, stuckAt time.Time) bool {
+	sending, cancel := context.WithDeadline(ctx, stuckAt)
 	defer cancel()
+	if !awaitClosed(sending, g.done) || !awaitClosed(ctx, g.settled) {
+		return false
+	}
+	_, undone := g.undone[key]
+	return undone
+}
+
+// awaitClosed reports whether c is closed before ctx is done, or was already.
+func awaitClosed(ctx context.Context, c <-chan struct{}) bool {
 	select {
-	case <-g.settled:
-		_, undone = g.undone[key]
+	case <-c:
 	case <-ctx.Done():
 	}
-	return undone
+	select {
+	case <-c:
+		return true
+	default:
+		return false
+	}
 }
 
 // refusesRow reports whether a value, a constraint or a trigger has made the server roll a statement back.

@@ -112,10 +112,8 @@ func (s *statements) put(w write) (string, []any) {
 
 var errUnconfirmed = backend.Unavailable(fmt.Errorf("%w: the connection broke during a write, which may have taken effect", casbackend.ErrTransient))
 
-// isHeld reports whether a lease's age is less than its TTL, as casbackend does.
-func isHeld(e casbackend.Entry) bool { return max(0, e.Now.Sub(e.Written)) < e.TTL }
-
-// tokens returns the token of each key's holder, or 0 if it has none.
+// tokens returns the token of each key's holder, or 0 if it has none. As in casbackend, a lease is
+// held while its age is less than its TTL.
 func (s *store) tokens(ctx context.Context, keys []string) ([]uint64, error) {
 	tokens := make([]uint64, len(keys))
 	valid := slices.DeleteFunc(slices.Clone(keys), func(key string) bool { return backend.CheckKey(key) != nil })
@@ -132,7 +130,8 @@ func (s *store) tokens(ctx context.Context, keys []string) ([]uint64, error) {
 	}
 	held := make(map[string]uint64, len(entries))
 	for _, e := range entries {
-		if isHeld(e) {
+		age := max(0, e.Now.Sub(e.Written))
+		if age < e.TTL {
 			held[e.Key] = e.Token
 		}
 	}

@@ -18,7 +18,7 @@ type Grant struct {
 // then takes back by itself whatever it has granted.
 type Abandoned struct {
 	Err error // of the caller's context
-	// Undone waits briefly for that, and reports whether the request needs no withdrawal.
+	// Undone waits for that, unless the store seems stuck. It reports whether the request needs no withdrawal.
 	Undone func(context.Context) bool
 }
 

@@ -277,7 +277,8 @@ func WithWarning(before time.Duration, warn func(*Lock)) Option {
 
 // WithReleaseTimeout limits the time for a release, including its retries, and for each background
 // cleanup. The default is 5 seconds. Without this option, a release also waits for a server that is
-// slow or silent: until the lock's deadline, and for 15 seconds at most.
+// slow or silent: until the lock's deadline, and for 15 seconds at most. The withdrawal of a failed
+// acquire then has those 15 seconds too, unless the Client closes.
 //
 // With this option, [Client.Do] waits for its release even after its context is done.
 func WithReleaseTimeout(d time.Duration) Option {

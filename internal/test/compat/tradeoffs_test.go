@@ -13,6 +13,9 @@ type tradeoff struct {
 	reason    string
 }
 
+// Two more are left alone, and have no workload. A call that begins just after a server's return can fail
+// if reconnecting takes longer than its single attempt of 1.5 s, or while the application's go-redis client
+// waits to redial. Until 6ed6cea it waited, as did every other call in an outage: see lateCalls.
 var tradeoffs = []tradeoff{
 	{
 		release3, `^permits/wrapped/free=0/`, requests,

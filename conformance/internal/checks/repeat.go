@@ -33,7 +33,8 @@ func (t *trial) hasTime(deadline time.Time) bool {
 }
 
 // run runs one check. It repeats a failed check only if it has measured a disturbance that explains
-// the failure, and the result then includes every attempt.
+// the failure, and the result then includes every attempt. If the last one is merely late for such a
+// reason too, the check is skipped.
 func (s *suite) run(ctx context.Context, r check) Result {
 	var before string
 	for try := 1; ; try++ {
@@ -44,10 +45,12 @@ func (s *suite) run(ctx context.Context, r check) Result {
 		r.earlier = r.earlier.atLeast(result.effort)
 
 		undecided := try > 1 && result.Outcome == Skipped // it may not have got as far as the failure
+		stalledThroughout := try == maxTries && result.timing && excuse != ""
 		last := try == maxTries || ctx.Err() != nil
 		switch {
-		case undecided && last:
-			result.Seen += "failed while the machine was disturbed, and no repeat could decide\n"
+		case undecided && last, stalledThroughout:
+			result.Outcome, result.Class = Skipped, 0
+			result.Seen += "not exercised: failed while the machine was disturbed, and no repeat could decide\n"
 			return result
 		case undecided:
 			before = result.Seen

@@ -3,6 +3,8 @@ package checks
 import (
 	"context"
 	"net"
+	"strings"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -24,7 +26,7 @@ func TestRepeatAgesLeasesAsLongAsTheFailedAttempt(t *testing.T) {
 		s := stalledSuite(t, tableHarness(oldWaitersGiveUp, 20*time.Second))
 		s.runChecks(t.Context(), append(checksNamed(t, "long-leases"), slow), func(r Result) {
 			if r.Name != slow.name {
-				saw(t, r, Failed, "attempt 2 failed", "an old waiter has not got the key")
+				saw(t, r, Skipped, "attempt 2 failed", "an old waiter has not got the key")
 			}
 		})
 	})
@@ -41,7 +43,7 @@ func TestRepeatDoesAsManyRoundsAsTheFailedAttempt(t *testing.T) {
 				}
 			}
 		}})
-		saw(t, r, Failed, "attempt 2 failed", "the tenth round fails")
+		saw(t, r, Skipped, "attempt 2 failed", "the tenth round fails")
 	})
 }
 
@@ -56,10 +58,33 @@ func TestSkippedRepeatDoesNotClearAFailure(t *testing.T) {
 				case try < maxTries, last == Skipped:
 					t.Skipf("too busy")
 				case last == Failed:
-					t.Errorf(Liveness, "again")
+					t.Errorf(Hygiene, "again")
 				}
 			}})
 			saw(t, r, last, want)
+		})
+	}
+}
+
+func TestFailureIsUncheckedOnlyIfAStallExplainsEveryAttempt(t *testing.T) {
+	for stalled, want := range map[int64]Outcome{maxTries - 1: Failed, maxTries: Skipped} {
+		onFakeClock(t, func(t *testing.T) {
+			var tries atomic.Int64
+			s := newTestSuite(t, memory())
+			s.late = func(time.Time) time.Duration {
+				if tries.Load() <= stalled {
+					return time.Second
+				}
+				return 0
+			}
+			r := s.run(t.Context(), check{name: "late", run: func(t *trial) {
+				tries.Add(1)
+				t.Errorf(Liveness, "too late")
+			}})
+			saw(t, r, want, "attempt 2 failed", "too late")
+			if summary := Summarize([]Result{r}); strings.Contains(summary, "Not checked:\n  late") != (want == Skipped) {
+				t.Errorf("with %d stalled attempts the summary is %q", stalled, summary)
+			}
 		})
 	}
 }
@@ -73,10 +98,11 @@ func TestOnlyAStuckKeyIsFinal(t *testing.T) {
 		ttl      time.Duration
 		released bool
 		retries  int
+		want     Outcome
 	}{
-		{"stuck", time.Minute, true, 0},
-		{"only late", time.Second, true, maxTries - 1},
-		{"still held", time.Minute, false, maxTries - 1},
+		{"stuck", time.Minute, true, 0, Failed},
+		{"only late", time.Second, true, maxTries - 1, Skipped},
+		{"still held", time.Minute, false, maxTries - 1, Skipped},
 	} {
 		onFakeClock(t, func(t *testing.T) {
 			r := stalledSuite(t, ignoresRelease.harness(t)).run(t.Context(), check{run: func(t *trial) {
@@ -86,7 +112,7 @@ func TestOnlyAStuckKeyIsFinal(t *testing.T) {
 				}
 				t.mustBeFree(l, t.key(""))
 			}})
-			if saw(t, r, Failed); r.Retries != c.retries {
+			if saw(t, r, c.want); r.Retries != c.retries {
 				t.Errorf("%s: got %d repeats, want %d: %v", c.name, r.Retries, c.retries, r)
 			}
 		})

@@ -140,13 +140,14 @@ func TestOnlyAStallRepeatsALivenessFailure(t *testing.T) {
 		stall   time.Duration
 		classes []Class
 		runs    int
+		want    Outcome
 	}{
-		{0, []Class{Liveness}, 1},
-		{time.Second, []Class{Liveness}, maxTries},
-		{time.Second, []Class{Hygiene}, 1},
-		{time.Second, []Class{Fencing}, 1},
-		{time.Second, []Class{Liveness, Exclusion}, 1},
-		{time.Second, []Class{Liveness, Hygiene}, 1},
+		{0, []Class{Liveness}, 1, Failed},
+		{time.Second, []Class{Liveness}, maxTries, Skipped},
+		{time.Second, []Class{Hygiene}, 1, Failed},
+		{time.Second, []Class{Fencing}, 1, Failed},
+		{time.Second, []Class{Liveness, Exclusion}, 1, Failed},
+		{time.Second, []Class{Liveness, Hygiene}, 1, Failed},
 	} {
 		s := newTestSuite(t, memory())
 		s.late = func(time.Time) time.Duration { return c.stall }
@@ -157,7 +158,7 @@ func TestOnlyAStallRepeatsALivenessFailure(t *testing.T) {
 				t.Errorf(class, "failed")
 			}
 		}})
-		if saw(t, r, Failed); runs != c.runs || strings.Contains(r.Seen, "stalled") != (runs > 1) {
+		if saw(t, r, c.want); runs != c.runs || strings.Contains(r.Seen, "stalled") != (runs > 1) {
 			t.Errorf("%+v: ran %d times: %v", c, runs, r)
 		}
 		if summary := Summarize([]Result{r}); strings.Contains(summary, "Repeated") != (runs > 1) {

@@ -74,14 +74,15 @@ type Harness struct {
 }
 
 // Server controls a server. Each function returns when the action is complete. Leave unsupported
-// actions nil.
+// actions nil. As Harness.Server, it is down for about 6 s between Kill and Start. Of the members of
+// a Cluster, the suite calls only Pause, Resume, Kill and Start.
 type Server struct {
 	Pause   func(context.Context) error // freezes it: it accepts connections but does not reply
 	Resume  func(context.Context) error // undoes Pause
 	Crash   func(context.Context) error // kills it and starts it with the data it had written
 	Restart func(context.Context) error // shuts it down cleanly and starts it with its data
 	Wipe    func(context.Context) error // kills it and starts it with no data
-	Kill    func(context.Context) error // kills it and leaves it down
+	Kill    func(context.Context) error // kills it and leaves it down; unused without Start
 	Start   func(context.Context) error // starts it with its data after Kill
 
 	// RefuseWrites makes the running server reply to writes with an error, as it does when it is busy,

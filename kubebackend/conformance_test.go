@@ -27,7 +27,7 @@ func TestRefusedWrites(t *testing.T) {
 		api.ServeHTTP(w, r)
 	}))
 	t.Cleanup(server.Close)
-	conformance.Run(servertest.Only(t, "server-refuses-writes"), conformance.Harness{
+	conformance.Run(servertest.Only(t, "server-refuses-writes|resumes-after-refusal"), conformance.Harness{
 		TTL:  2 * time.Second,
 		Open: pgtest.Opener("kubernetes://jobs?server=" + server.URL),
 		Server: conformance.Server{

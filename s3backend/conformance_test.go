@@ -69,7 +69,10 @@ func TestConformance(t *testing.T) {
 			cmd.Env = append(os.Environ(), serveURL+"="+url)
 			return cmd
 		},
-		Server: conformance.Server{Pause: server.Pause, Resume: server.Resume, Crash: server.Crash, Restart: server.Restart},
+		Server: conformance.Server{
+			Pause: server.Pause, Resume: server.Resume, Crash: server.Crash, Restart: server.Restart,
+			Kill: server.Kill, Start: server.Start,
+		},
 		Expire: func(ctx context.Context, lease locker.Lease) error {
 			err := operator.Break(ctx, locker.Holding{Key: lease.Key, Token: lease.Token})
 			if errors.Is(err, locker.ErrLost) && time.Since(lease.Start) > lease.TTL {
@@ -80,7 +83,7 @@ func TestConformance(t *testing.T) {
 	})
 }
 
-// The test server cannot refuse writes, so this check runs on the mock, with a clock that moves.
+// The test server cannot refuse writes, so these checks run on the mock, with a clock that moves.
 func TestRefusedWrites(t *testing.T) {
 	servertest.Long(t)
 	t.Parallel()
@@ -95,7 +98,7 @@ func TestRefusedWrites(t *testing.T) {
 		}
 		return refused
 	})
-	conformance.Run(servertest.Only(t, "server-refuses-writes"), conformance.Harness{
+	conformance.Run(servertest.Only(t, "server-refuses-writes|resumes-after-refusal"), conformance.Harness{
 		TTL:  2 * time.Second,
 		Open: opener(m.url + "&poll=200ms"),
 		Server: conformance.Server{

@@ -33,6 +33,7 @@ func (d database) harness(t *testing.T, url string) conformance.Harness {
 		Server: conformance.Server{
 			Pause: d.server.Pause, Resume: d.server.Resume,
 			Crash: d.server.Crash, Restart: d.server.Restart, Wipe: d.server.Wipe,
+			Kill: d.server.Kill, Start: d.server.Start,
 			RefuseWrites: d.readOnly("on"), AcceptWrites: d.readOnly("off"),
 		},
 		Expire: func(ctx context.Context, lease locker.Lease) error {

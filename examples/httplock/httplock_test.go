@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"context"
 	"errors"
+	"flag"
 	"fmt"
 	"net"
 	"net/http"
@@ -16,6 +17,7 @@ import (
 
 	"github.com/locker/locker"
 	"github.com/locker/locker/conformance"
+	"github.com/locker/locker/internal/servertest"
 )
 
 // holdsFor names the server of a process that is a holder in one of the suite's checks.
@@ -28,6 +30,10 @@ func TestMain(m *testing.M) {
 			os.Exit(1)
 		}
 		return
+	}
+	// These checks take 12 s together, so they need -run or the repository's long tier.
+	if flag.Parse(); !servertest.IsNamed() && !servertest.IsLong() && flag.Lookup("test.skip").Value.String() == "" {
+		_ = flag.Set("test.skip", "TestConformance/^resumes-after-")
 	}
 	os.Exit(m.Run())
 }
@@ -51,6 +57,8 @@ func TestConformance(t *testing.T) {
 			Crash:   s.restart,
 			Restart: s.restart,
 			Wipe:    s.restart,
+			Kill:    s.kill,
+			Start:   s.start,
 		},
 		Process: func(ctx context.Context) *exec.Cmd {
 			cmd := exec.CommandContext(ctx, os.Args[0])
@@ -120,6 +128,8 @@ func (s *testServer) stop() error {
 	s.serving.Wait()
 	return err
 }
+
+func (s *testServer) kill(context.Context) error { return s.stop() }
 
 func (s *testServer) restart(ctx context.Context) error {
 	return errors.Join(s.stop(), s.start(ctx))

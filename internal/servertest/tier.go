@@ -74,12 +74,12 @@ const outageCheck = "wait-ends-in-outage"
 
 // longChecks take many TTLs, need the server to themselves, or keep the processors busy.
 var longChecks = regexp.MustCompile("^(" + strings.Join([]string{
-	"disturbed-.*", "interleaved-.*", "load-.*", ".*-is-honored", ".*-under-faults", ".*linearizable",
+	"disturbed-.*", "interleaved-.*", "load-.*", "resumes-after-.*", ".*-is-honored", ".*-under-faults", ".*linearizable",
 	"belief-windows", "conservative-deadline", "dead-waiters", "errors-are-not-answers", "extend-batch",
 	"healthy-after-loss", "heartbeat-holds", "keys-are-independent", "late-by-a-moment",
 	"locks-are-not-forgotten", "long-leases", "no-leftovers", "nothing-piles-up", "one-remote-waiter",
-	"readers-waiting-writer", "server-refuses-writes", "server-starts-timer", "shared-timer", "small-pool", "token-survives-crash",
-	"ttl-per-call", "wait-bound-race", "waited-grant", outageCheck,
+	"readers-waiting-writer", "retaken-keys", "server-refuses-writes", "server-starts-timer", "shared-timer", "small-pool",
+	"token-survives-crash", "ttl-per-call", "wait-bound-race", "waited-grant", outageCheck,
 }, "|") + ")$")
 
 // ByTier leaves the slow conformance checks to the long tier.

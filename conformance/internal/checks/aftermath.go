@@ -133,7 +133,7 @@ func (c *cell) probeBeforeEnd() {
 	for _, left := range []time.Duration{c.t.TTL / 6, c.t.TTL / 20} {
 		if held && !c.t.failed() {
 			c.t.pass(remaining(lease) - left)
-			c.probe(c.observer)
+			c.probeDuring(lease, c.observer)
 		}
 	}
 }

@@ -174,10 +174,8 @@ func (t *trial) startSubjects(a *aging) (finish func()) {
 // canAfford reports whether Harness.MaxConns leaves room for a subject. The check keeps its connections
 // throughout the run, and a backend may need one for each waiter and each TTL.
 func (t *trial) canAfford(state requestState, expires bool) bool {
-	const ample = 64
-	hasRoom := t.MaxConns <= 0 || t.MaxConns >= ample
 	cheap := !expires && !state.waits
-	return hasRoom || cheap
+	return cheap || !t.shortOfConns()
 }
 
 // after returns a channel that is closed after d, or when ctx is done.

@@ -250,7 +250,7 @@ func TestTwoSuitesAtOnce(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			newTestSuite(t, h).runChecks(t.Context(), checks, func(r Result) {
-				if r.Outcome != Passed {
+				if !passedIfInTime(r) {
 					t.Error(r)
 				}
 			})

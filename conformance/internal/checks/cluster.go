@@ -304,7 +304,9 @@ func leaderPaused(t *trial) {
 
 // survived verifies that a lease is still held after a failover, and releases it.
 func (t *trial) survived(observer, holder locker.Locker, lease locker.Lease) {
-	if t.failed() || early(lease, time.Now()) < t.TTL {
+	inTime := remaining(lease) >= t.TTL
+	t.looked("try a key whose lease had outlasted the failover", inTime)
+	if t.failed() || !inTime {
 		return
 	}
 	t.mustBeHeld(observer, lease.Key)

@@ -21,6 +21,12 @@ var errCrowded = errors.New("conformance: the suite has reached Harness.MaxConns
 // connections at the start, and can neither wait for the others nor be repeated.
 func (r check) runsThroughout() bool { return r.othersDone != nil }
 
+// shortOfConns reports whether a check that runs throughout must keep its connections few.
+func (t *trial) shortOfConns() bool {
+	const ample = 64
+	return t.MaxConns > 0 && t.MaxConns < ample
+}
+
 // admit implements faultnet.Admit.
 func (t *trial) admit() (done func(), _ error) {
 	done = func() { t.conns.open.Add(-1) }

@@ -352,9 +352,7 @@ func lostIsCertain(t *trial) {
 	observer, _ := t.open()
 	first, second := t.acquire(l, t.key("partitioned, extended first")), t.acquire(l, t.key("partitioned, extended last"))
 	t.pass(t.TTL / 2)
-	if _, err := l.Extend(t.ctx, second); err != nil {
-		t.Fatalf(Liveness, "extending %q: %v", second.Key, err)
-	}
+	second = t.extend(l, second)
 	net.Cut()
 	defer net.Heal()
 	t.pass(time.Until(first.Start.Add(first.TTL + t.TTL/20)))
@@ -366,6 +364,7 @@ func lostIsCertain(t *trial) {
 	if _, err := observer.Acquire(t.ctx, t.request(first.Key, noWait)); errors.Is(err, locker.ErrHeld) {
 		t.Errorf(Liveness, "Extend returned ErrLost while the server still held the lock")
 	}
+	t.looked("try a key while a timer that it may share was running", remaining(second) > 0)
 }
 
 func neighboursSurvive(t *trial) {

@@ -79,6 +79,7 @@ func interleavedTakeover(t *trial) {
 		lease := e.mustAcquire(holder, t.TTL)
 		t.pass(remaining(lease) - t.TTL/8)
 		net.Hold()
+		t.looked("start a renewal just before its lease ended", remaining(lease) > 0)
 		renewed := make(chan error, 1)
 		t.spawn(func() { renewed <- e.extend(t.ctx, holder, lease) })
 		t.pass(remaining(lease) + t.TTL/20)

@@ -219,7 +219,7 @@ func TestUnusualStoresPass(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			newTestSuite(t, c.harness).runChecks(t.Context(), checksNamed(t, c.checks...), func(r Result) {
-				if r.Outcome != Passed {
+				if !passedIfInTime(r) {
 					t.Error(r)
 				}
 			})

@@ -132,6 +132,7 @@ func lateByAMoment(t *trial) {
 		end := old.Start.Add(old.TTL + way) // the server's timer started one latency after Start
 		arrives := end.Add(rand.N(4*way+t.caps.Expiry) - 3*way)
 		t.pass(time.Until(arrives.Add(-way)))
+		t.looked("make a call as its lease ended", time.Since(arrives) < way)
 		err := calls[i%2](old)                      // may be in time or not
 		if !known(err) && t.Cluster.independent() { // no majority replied in time
 			err = t.answered(func() error { return calls[i%2](old) })

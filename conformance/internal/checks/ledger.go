@@ -305,10 +305,21 @@ func (l *ledger) probe(c contender) bool {
 // outlast probes the key until holder's lease expires, more often towards the end.
 func (l *ledger) outlast(holder, observer contender) {
 	lease, ok := l.claim(holder)
-	for ok && remaining(lease) > 0 && !l.t.failed() {
-		l.probe(observer)
+	if !ok {
+		return
+	}
+	l.t.looked(probeNearEnd, false)
+	for remaining(lease) > 0 && !l.t.failed() {
+		l.probeDuring(lease, observer)
 		l.t.pass(max(remaining(lease)/2, lease.TTL/100))
 	}
+}
+
+// probeDuring is probe for a key that the lease should still hold.
+func (l *ledger) probeDuring(lease locker.Lease, observer contender) {
+	asked := time.Now()
+	l.probe(observer)
+	l.t.lookedAtEnd(lease, asked)
 }
 
 // confirm verifies that the server still knows c's lease, if it is valid.

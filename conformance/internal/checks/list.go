@@ -13,6 +13,7 @@ func allChecks() []check {
 		interleaveChecks,
 		parameterChecks,
 		agingChecks,
+		retakeChecks,
 		cleanupChecks,
 		interruptionChecks,
 		batchChecks,
@@ -22,7 +23,11 @@ func allChecks() []check {
 		serverClockChecks,
 		lossChecks,
 		workChecks,
+		// The hooks of a running server come first, because a harness's own connection to it may not
+		// survive a restart.
+		resumeChecks(serverStall),
 		refusedWriteChecks,
+		resumeChecks(serverRestart),
 		restartChecks,
 		clusterChecks,
 		isolatedChecks,

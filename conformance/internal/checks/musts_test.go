@@ -169,6 +169,9 @@ func plantedPairs(t *testing.T) map[string][]string {
 	for _, p := range plantedAgingBugs {
 		bugs[p.check] = append(bugs[p.check], string(p.bug))
 	}
+	for _, p := range plantedVaultBugs {
+		bugs[p.check] = append(bugs[p.check], string(p.bug))
+	}
 	source := readFile(t, "../../storetest/storetest_test.go")
 	for _, row := range regexp.MustCompile(`(?s)"([a-z-]+)": +\{\s*"(.*?)",?\s*\}`).FindAllStringSubmatch(source, -1) {
 		bugs["storetest/"+row[1]] = regexp.MustCompile(`",\s*"`).Split(row[2], -1)

@@ -3,6 +3,7 @@ package checks
 import (
 	"context"
 	"errors"
+	"slices"
 	"sync"
 	"time"
 
@@ -15,6 +16,7 @@ var refusedWriteChecks = []check{{
 		"reported lost, and no free key is reported held.",
 	needs:      needRefuseWrites,
 	disruptive: true,
+	extraTime:  time.Duration(len(leaseOps)) * replyTimeout,
 	run:        serverRefusesWrites,
 }}
 
@@ -40,27 +42,16 @@ func serverRefusesWrites(t *trial) {
 	})
 	brief := t.ledger("Extend of a brief lease, with a server that refuses writes")
 	renewer := contender{bystander, "the client"}
-	lease := brief.mustAcquire(renewer, min(t.TTL+t.overstay(), t.long))
+	lease := brief.mustAcquire(renewer, min(t.TTL+t.overstay()+replyTimeout/2, t.long)) // outlasts a blocked write
 
-	t.disrupt(serverStall, "Server.RefuseWrites", t.Server.RefuseWrites)
-	accept := sync.OnceFunc(func() {
-		t.outside("Server.AcceptWrites", func(ctx context.Context) error {
-			return t.Server.AcceptWrites(context.WithoutCancel(ctx)) // even if the check was interrupted
-		})
+	var errs []error
+	var renewed error
+	t.during(serverStall, hook{"Server.RefuseWrites", t.Server.RefuseWrites}, hook{"Server.AcceptWrites", t.Server.AcceptWrites}, func() {
+		var renewal sync.WaitGroup
+		t.spawnIn(&renewal, func() { renewed = brief.renewRefused(renewer, lease) })
+		errs = t.callRefused(cells)
+		renewal.Wait()
 	})
-	defer accept()
-	errs := make([]error, len(cells))
-	var calls sync.WaitGroup
-	for i, c := range cells {
-		calls.Go(func() { errs[i] = c.await(c.start()) })
-	}
-	// A renewal that reports a success without a write shows only if the lease is older than that.
-	t.wait(t.ctx.Done(), time.Until(lease.Start.Add(t.TTL/4+t.overstay())))
-	ctx, cancel := t.timeout(remaining(lease))
-	defer cancel()
-	_ = brief.extend(ctx, renewer, lease) // the ledger has any lease
-	calls.Wait()
-	accept()
 
 	// A backend whose locks end with their session may leave such a server.
 	if len(lost) > 0 && !t.freesOnDisconnect() {
@@ -69,12 +60,52 @@ func serverRefusesWrites(t *trial) {
 	t.parallel(len(cells)+1, func(i int) {
 		if i < len(cells) {
 			cells[i].verifyAfterRefusal(errs[i])
-		} else if !t.freesOnDisconnect() {
+		} else if renewed == nil && !t.freesOnDisconnect() {
 			brief.outlast(renewer, base.observer)
 		}
 	})
 	brief.release(renewer)
 	brief.discard(renewer, idle)
+	if !slices.ContainsFunc(errs, func(err error) bool { return err != nil && !errors.Is(err, errors.ErrUnsupported) }) {
+		t.Skipf("not exercised: no call failed after Server.RefuseWrites")
+	}
+}
+
+// renewRefused renews a lease while the server refuses writes, and returns the error.
+func (l *ledger) renewRefused(c contender, lease locker.Lease) error {
+	// A renewal that reports a success without a write shows only if the lease is older than that.
+	l.t.wait(l.t.ctx.Done(), time.Until(lease.Start.Add(l.t.TTL/4+l.t.overstay())))
+	ctx, cancel := l.t.timeout(remaining(lease))
+	defer cancel()
+	err := l.extend(ctx, c, lease)
+	if errors.Is(err, locker.ErrLost) && remaining(lease) > 0 && !l.t.freesOnDisconnect() {
+		l.failf(Hygiene, "Extend of a held lease returned %v, although the server only refused writes", err)
+	}
+	return err
+}
+
+// callRefused makes the calls of all cells at once, and returns their errors. A server may block each
+// write before it refuses it, one after another, so the calls have time for as long as some return.
+func (t *trial) callRefused(cells []*cell) []error {
+	returned := make(chan struct{}, len(cells))
+	replies := make([]int64, len(cells))
+	for i, c := range cells {
+		replies[i], c.pending = c.net.Stats().Replies, c.start()
+		context.AfterFunc(c.pending.ctx, func() { returned <- struct{}{} })
+	}
+	for range cells {
+		if !t.wait(returned, max(t.freed()+t.caps.Fallback, replyTimeout+t.slack)) {
+			break
+		}
+	}
+	errs := make([]error, len(cells))
+	for i, c := range cells {
+		retries := c.net.Stats().Replies-replies[i] > maxSteps // so it has seen a refusal
+		t.looked("get the refusal of "+c.op.name, c.pending.ctx.Err() != nil || retries)
+		c.pending.cancel()
+		errs[i] = <-c.pending.result
+	}
+	return errs
 }
 
 // verifyAfterRefusal judges the result of a call that was made while the server refused writes.

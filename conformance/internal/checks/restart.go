@@ -36,8 +36,10 @@ var restartChecks = []check{
 	{
 		name: "restart-without-data",
 		clause: "If the server loses its data, locks are reported lost by their deadline, and an old " +
-			"lease cannot be renewed over a new one. With FencingCrash, tokens keep increasing.",
+			"lease cannot be renewed over a new one. With FencingCrash, tokens keep increasing. A new " +
+			"lease is renewed and expires.",
 		needs:      needWipe,
+		extraTime:  reconnectLimit,
 		disruptive: true,
 		run:        restartWithoutData,
 	},
@@ -100,7 +102,9 @@ func restart(t *trial) {
 		}
 	} else {
 		t.endsAtDeadline(lock)
-		if t.caps.EarlyFree&locker.EarlyFreeRestart == 0 && down < lasting/3 {
+		mustSurvive, quick := t.caps.EarlyFree&locker.EarlyFreeRestart == 0, down < lasting/3
+		t.looked("restart while a lock could be renewed", quick || !mustSurvive)
+		if mustSurvive && quick {
 			t.Errorf(Liveness, "a restart that took %v lost a lock with a TTL of %v: %v",
 				down.Round(time.Millisecond), lasting, err)
 		}
@@ -184,6 +188,7 @@ func (t *trial) survivesRestart(field string, restart func(context.Context) erro
 	}
 	// A slow restart outlasts the short lease, so look at the remaining time of the long one too.
 	left := t.inspect(observer, renewed[1].Key).Remaining
+	t.looked("restart before a renewed lease ended", left > 0 || remaining(renewed[0]) > t.TTL/4)
 	if missing := remaining(renewed[1]) - left; left > 0 && missing > t.TTL/4+t.caps.Granularity {
 		t.Errorf(Exclusion, "after %s, %q expires %v before its lease: the server lost a confirmed renewal",
 			field, renewed[1].Key, missing.Round(time.Millisecond))
@@ -228,6 +233,8 @@ func restartWithoutData(t *trial) {
 	next := t.acquireAgain(other, old[0].Key, ttl(t.long))
 	t.survivesCrash(highest, next.Token)
 	t.staysSuperseded(l, old, other, next)
+	observer, _ := t.open() // a Locker from before may rightly refuse a server that has lost its data
+	t.renewsAndExpires(other, observer, "after a loss of data")
 	t.spawned.Wait()
 	t.grows(lock)
 

@@ -2,7 +2,9 @@ package checks
 
 import (
 	"errors"
+	"fmt"
 	"slices"
+	"sync/atomic"
 	"time"
 
 	"github.com/locker/locker"
@@ -32,12 +34,34 @@ func serverStartsTimer(t *trial) {
 		return !op.returnsLease() || !op.offeredBy(observer.Locker)
 	})
 	extras := slices.Compact([]time.Duration{0, t.overstay()}) // a driver may give up on the longer delay
-	t.parallel(len(ops)*len(extras), func(i int) { t.delayTimer(ops[i%len(ops)], observer, extras[i/len(ops)]) })
+	var decided atomic.Bool
+	t.parallel(len(ops)*len(extras), func(i int) {
+		op, extra, seen := ops[i%len(ops)], extras[i/len(ops)], timerMissed
+		for try := 0; try < maxMisses && seen == timerMissed; try++ {
+			seen = t.delayTimer(op, observer, extra)
+		}
+		t.looked(fmt.Sprintf("see when %s, delayed by %v, starts the timer", op.name, t.TTL/8+extra), seen != timerMissed)
+		if seen != timerNotSet {
+			decided.Store(true)
+		}
+	})
+	if !decided.Load() {
+		t.Skipf("not exercised: no delayed call has started a timer")
+	}
 	t.skipIfExpiryHides("a timer that the client starts")
 }
 
+// timerSighting is what delayTimer has seen.
+type timerSighting uint8
+
+const (
+	timerSeen   timerSighting = iota + 1 // the key was tried when only the server's timer could hold it
+	timerMissed                          // no try came in time
+	timerNotSet                          // the call starts no timer
+)
+
 // delayTimer is serverStartsTimer for one operation. It adds extra to the delay.
-func (t *trial) delayTimer(op leaseOp, observer contender, extra time.Duration) {
+func (t *trial) delayTimer(op leaseOp, observer contender, extra time.Duration) timerSighting {
 	const trips = 3 // that a lease must outlast
 	latency, tolerance := t.TTL/8+extra, t.TTL/64
 	e := t.execution(experiment{}, op.name+" on a slow network")
@@ -57,7 +81,7 @@ func (t *trial) delayTimer(op leaseOp, observer contender, extra time.Duration) 
 	switch {
 	case err == nil:
 	case errors.Is(err, errors.ErrUnsupported):
-		return
+		return timerNotSet
 	case extra == 0 && op.offered == nil:
 		t.Fatalf(Liveness, "%s on a slow network: %v", op.name, err)
 	default:
@@ -66,22 +90,30 @@ func (t *trial) delayTimer(op leaseOp, observer contender, extra time.Duration) 
 	}
 	lease, _ := e.claim(e.client)
 	if lease.Start.Before(delayed) {
-		return // the timer was set by an earlier request
+		return timerNotSet // it was set by an earlier request
 	}
 	t.pass(remaining(lease) + extra)
 	lease.Start = lease.Start.Add(latency - tolerance)
+	seen := timerMissed
 	for remaining(lease) > 0 {
-		if next, held := t.try(observer.Locker, e.key); !held {
-			if left := remaining(lease); left > 0 {
+		lateEnough := remaining(lease) <= latency/2 // a client may read its clock a little after Start
+		next, held := t.try(observer.Locker, e.key)
+		left := remaining(lease)
+		if left > 0 && (lateEnough || !held) {
+			seen = timerSeen
+		}
+		if !held {
+			if left > 0 {
 				t.Errorf(Exclusion, "the timer of %q started at least %v before the request of %s could reach the "+
 					"server, so a client whose clock is behind gets a shorter lease than it believes",
 					e.key, (left + tolerance).Round(time.Millisecond), op.name)
 			}
 			t.release(observer.Locker, next)
-			return
+			break
 		}
 		t.pass(tolerance)
 	}
+	return seen
 }
 
 // clockReading is when a refused Acquire read the clock, as far as HeldError.Remaining shows.
@@ -89,6 +121,7 @@ type clockReading struct {
 	afterCall     time.Duration
 	beforeRequest bool // the request cannot have reached the server by then
 	afterReply    bool // the reply must have left the server by then
+	blurred       bool // the calls were too slow to place the reading
 }
 
 func (r clockReading) String() string {
@@ -112,10 +145,13 @@ func serverDecidesExpiry(t *trial) {
 		observer, net := t.open()
 		t.warm(observer)
 		net.Delay(latency, latency)
+		const what = "tell whose clock decides expiry"
+		t.looked(what, false)
 		for range 4 { // until the pool has stopped growing
 			dials := net.Stats().Dials
 			reading := t.readClock(holder, control, observer, latency)
 			if !reading.beforeRequest && !reading.afterReply {
+				t.looked(what, !reading.blurred)
 				return
 			}
 			first := net.Stats().Dials - dials
@@ -123,6 +159,7 @@ func serverDecidesExpiry(t *trial) {
 			if second := net.Stats().Dials - dials - first; second != first {
 				continue // a dial has shifted the timing
 			}
+			t.looked(what, true)
 			if decides {
 				t.Errorf(Exclusion, "Acquire judged the expiry of %q by a clock that was read %v, so a client "+
 					"whose clock is ahead takes a valid lease", key, reading)
@@ -173,6 +210,7 @@ func (t *trial) readClock(holder, control, observer locker.Locker, latency time.
 		afterCall:     earliest.Sub(delayed.called),
 		beforeRequest: latest.Before(delayed.called.Add(latency / 2)),
 		afterReply:    earliest.After(delayed.returned.Add(-latency / 2)),
+		blurred:       latest.Sub(earliest) > latency/2,
 	}
 }
 

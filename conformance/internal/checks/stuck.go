@@ -70,9 +70,7 @@ func (t *trial) lookForStuckKey() {
 	}
 	t.Logf("%q is stuck: every request for it has ended, and it was still refused %v after the failure",
 		keys[0], time.Since(began).Round(time.Millisecond))
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	t.findings.timing = false
+	t.makeFinal()
 }
 
 // staysRefused tries the key, and reports whether it was refused without cause.

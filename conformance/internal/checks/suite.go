@@ -29,8 +29,9 @@ type check struct {
 	long       bool   // takes several TTLs: starts before the others
 	run        func(t *trial)
 
-	soaks    bool   // runs for Harness.Soak, which extends its watchdog
-	advisory advice // if set, only a safety violation fails it, unless the harness is strict
+	soaks     bool          // runs for Harness.Soak, which extends its watchdog
+	extraTime time.Duration // extends its watchdog, for waits that do not depend on the TTL
+	advisory  advice        // if set, only a safety violation fails it, unless the harness is strict
 
 	background bool            // mostly idle: takes no place, and runs alongside the concurrent checks
 	othersDone <-chan struct{} // set for a background check; closed when those have finished
@@ -67,6 +68,7 @@ const (
 	needCrash
 	needRestart
 	needWipe
+	needKill
 	needProcess
 	needLeftovers
 	needEndWait
@@ -92,6 +94,7 @@ func (h Harness) missing(needs need) []string {
 		{needCrash, "Server.Crash", h.Server.Crash == nil},
 		{needRestart, "Server.Restart", h.Server.Restart == nil},
 		{needWipe, "Server.Wipe", h.Server.Wipe == nil},
+		{needKill, "Server.Kill and Server.Start", h.Server.Kill == nil || h.Server.Start == nil},
 		{needProcess, "Process", h.Process == nil},
 		{needLeftovers, "Leftovers", h.Leftovers == nil},
 		{needEndWait, "EndWait", h.EndWait == nil},
@@ -297,12 +300,13 @@ func (s *suite) runTrial(ctx context.Context, t *trial) Result {
 	if left := leaked(t.id, 20*s.slack); left != "" {
 		t.commonErrorf(Hygiene, "goroutines are left after Close", "\n%s", left)
 	}
+	t.skipIfBlind()
 	return t.result()
 }
 
 // timeLimit is the watchdog of this trial. A repeat may have more to do than fits in the usual time.
 func (t *trial) timeLimit() time.Duration {
-	limit := t.watchdog() + t.check.earlier.took
+	limit := t.watchdog() + t.check.extraTime + t.check.earlier.took
 	if t.check.soaks {
 		limit += t.Soak + 2*t.freed() + t.caps.Fallback // in the end, a waiter must get its key
 		limit += t.Soak / 30                            // and a lease that is left to expire can outlast Soak

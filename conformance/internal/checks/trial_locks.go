@@ -158,10 +158,14 @@ func (t *trial) loss(err error) *locker.LostError {
 // takeOver polls until the observer acquires the lock's key, which must happen by then. It polls
 // faster near the lock's deadline, to measure the time of the grant precisely.
 func (t *trial) takeOver(observer locker.Locker, lock *watched, then time.Time, change ...func(*locker.Request)) (lease locker.Lease, granted time.Time) {
+	wasValid := time.Now().Before(lock.Deadline())
 	for {
 		asked := time.Now()
 		lease, err := observer.Acquire(t.ctx, t.request(lock.Key(), append(change, noWait)...))
 		granted := time.Now()
+		if deadline := lock.Deadline(); wasValid {
+			t.looked(probeNearEnd, deadline.Sub(asked) <= t.TTL/4 && granted.Before(deadline))
+		}
 		switch {
 		case err == nil:
 			return lease, granted

@@ -22,8 +22,9 @@ type findings struct {
 	source   string // its callers
 	timing   bool   // a stalled machine can cause every failure so far
 	needs    []string
-	watched  time.Duration // the greatest age at which a lease was seen held
-	aged     time.Duration // see effort
+	watched  time.Duration   // the greatest age at which a lease was seen held
+	aged     time.Duration   // see effort
+	looks    map[string]bool // see looked
 	seen     strings.Builder
 	printed  []string // the formats of the failures in seen
 	omitted  int
@@ -80,6 +81,13 @@ func (t *trial) fail(class Class, format, message string, withTimeline bool) {
 	}
 	f.printed = append(f.printed, format)
 	fmt.Fprintf(&f.seen, "[%v] %s%s\n", class, callers(), message)
+}
+
+// makeFinal records that no stall of the machine can explain the failure.
+func (t *trial) makeFinal() {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	t.findings.timing = false
 }
 
 // Skipf says why the check does not apply or showed nothing, and ends the calling goroutine.

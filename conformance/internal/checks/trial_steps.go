@@ -113,8 +113,12 @@ func (t *trial) expires(observer locker.Locker, lease locker.Lease) {
 // expiresBy is expires with an explicit limit. It polls faster towards the end of the TTL, to find
 // a lock that is freed slightly early.
 func (t *trial) expiresBy(observer locker.Locker, lease locker.Lease, limit time.Time) {
+	t.looked(probeNearEnd, false)
 	for left := early(lease, time.Now()); left > 0; left = early(lease, time.Now()) {
-		if got, held := t.try(observer, lease.Key); !held {
+		asked := time.Now()
+		got, held := t.try(observer, lease.Key)
+		t.lookedAtEnd(lease, asked)
+		if !held {
 			if left := early(lease, time.Now()); left > 0 {
 				t.Errorf(Exclusion, "another client acquired %q (token %d) %v before its TTL of %v ended",
 					lease.Key, got.Token, left, lease.TTL)

@@ -114,10 +114,14 @@ func wakeUpsReturn(t *trial) {
 	net.Heal()
 	giveUp()
 	_ = receive(t, ended, t.TTL+t.slack, "a wait ends with its context")
+	t.handoffsRecover(holder, observer, waiter, net, 5*max(t.TTL, t.caps.Fallback)+t.slack, "the network healed")
+}
 
+// handoffsRecover verifies that the waiter, whose Network is net, is notified of releases again within
+// timeout of an event.
+func (t *trial) handoffsRecover(holder, observer, waiter locker.Locker, net *Network, timeout time.Duration, event string) {
 	const inACheck = 3
 	atOnce := 3*t.rtt + t.slack
-	timeout := 5*max(t.TTL, t.caps.Fallback) + t.slack
 	took := func() time.Duration {
 		lease := t.acquire(holder, t.key("after"), ttl(t.long))
 		before, granted := asked(net), make(chan grant, 1)
@@ -145,7 +149,7 @@ func wakeUpsReturn(t *trial) {
 			good = 0
 		}
 		if good == 0 && time.Since(begun) > timeout {
-			t.Fatalf(Liveness, "%v after the network healed, a handoff still takes %v", timeout, last)
+			t.Fatalf(Liveness, "%v after %s, a handoff still takes %v: is the waiter notified again?", timeout, event, last)
 		}
 	}
 }

@@ -64,6 +64,16 @@ func (h *host) restart(context.Context) error {
 	return nil
 }
 
+func (h *host) kill(context.Context) error {
+	h.stop()
+	return nil
+}
+
+func (h *host) revive(context.Context) error {
+	h.start()
+	return nil
+}
+
 func (h *host) pause(context.Context) error {
 	h.mu.Lock()
 	defer h.mu.Unlock()

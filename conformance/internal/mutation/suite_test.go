@@ -129,7 +129,9 @@ func httpHarness(t *testing.T) checks.Harness {
 			_, err := operator.Extend(ctx, lease)
 			return errors.Join(err, operator.Close())
 		},
-		Server: checks.Server{Pause: h.pause, Resume: h.resume, Crash: h.restart, Restart: h.restart, Wipe: h.restart},
+		Server: checks.Server{
+			Pause: h.pause, Resume: h.resume, Crash: h.restart, Restart: h.restart, Wipe: h.restart, Kill: h.kill, Start: h.revive,
+		},
 	}
 }
 
@@ -154,7 +156,7 @@ func casHarness(as func(*store) casbackend.Store) func(*testing.T) checks.Harnes
 			Expire:    db.expire,
 			SeedToken: db.seedToken,
 			Server: checks.Server{
-				Pause: h.pause, Resume: h.resume, Crash: h.restart, Restart: h.restart,
+				Pause: h.pause, Resume: h.resume, Crash: h.restart, Restart: h.restart, Kill: h.kill, Start: h.revive,
 				Wipe: func(ctx context.Context) error {
 					h.stop()
 					db.wipe()

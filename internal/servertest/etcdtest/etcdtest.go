@@ -81,7 +81,10 @@ func Harness(tb testing.TB, server *servertest.Server) conformance.Harness {
 	if server.Private() {
 		// There is no Wipe: an etcd that loses its data is a new cluster, and its revisions
 		// restart.
-		h.Server = conformance.Server{Pause: server.Pause, Resume: server.Resume, Crash: server.Crash, Restart: server.Restart}
+		h.Server = conformance.Server{
+			Pause: server.Pause, Resume: server.Resume, Crash: server.Crash, Restart: server.Restart,
+			Kill: server.Kill, Start: server.Start,
+		}
 		h.Server.RefuseWrites, h.Server.AcceptWrites = servertest.EtcdAlarm(server)
 	}
 	return h

@@ -129,6 +129,7 @@ func HarnessAt(tb testing.TB, server *servertest.Server, address, more string) c
 		},
 		Server: conformance.Server{
 			Pause: server.Pause, Resume: server.Resume, Crash: server.Crash, Restart: server.Restart, Wipe: server.Wipe,
+			Kill: server.Kill, Start: server.Start,
 			RefuseWrites: ReadOnly(server, "on"), AcceptWrites: ReadOnly(server, "off"),
 		},
 		Process: Process(rawURL),

@@ -217,6 +217,7 @@ func harness(tb testing.TB, server *servertest.Server, prefix string) conformanc
 	if server.Private() {
 		h.Server = conformance.Server{
 			Pause: server.Pause, Resume: server.Resume, Crash: server.Crash, Restart: server.Restart, Wipe: server.Wipe,
+			Kill: server.Kill, Start: server.Start,
 		}
 		h.Server.RefuseWrites, h.Server.AcceptWrites = writeRefusal(tb, server)
 	}
@@ -283,6 +284,8 @@ func RedlockHarness(tb testing.TB, group *servertest.RedisGroup) conformance.Har
 			Resume:  all((*servertest.Server).Resume),
 			Crash:   all((*servertest.Server).Crash),
 			Restart: all((*servertest.Server).Restart),
+			Kill:    all((*servertest.Server).Kill),
+			Start:   all((*servertest.Server).Start),
 			Wipe: func(ctx context.Context) error {
 				return errors.Join(all((*servertest.Server).Wipe)(ctx), remember(ctx, group, prefix, shorter))
 			},

@@ -61,6 +61,10 @@ func SentinelHarness(tb testing.TB, group *servertest.SentinelGroup) conformance
 			Crash:   all((*servertest.Server).Crash),
 			Restart: all((*servertest.Server).Restart),
 			Wipe:    all((*servertest.Server).Wipe),
+			Kill: func(ctx context.Context) error {
+				return group.Each(func(s *servertest.Server) error { return s.Kill(ctx) })
+			},
+			Start: all((*servertest.Server).Start),
 		},
 		Leftovers: func(ctx context.Context) (all, immortal []string, err error) {
 			admin, err := primary(ctx)
@@ -145,6 +149,8 @@ func ClusterHarness(tb testing.TB, cluster *servertest.RedisCluster) conformance
 			Crash:   each((*servertest.Server).Crash, true),
 			Restart: each((*servertest.Server).Restart, true),
 			Wipe:    each((*servertest.Server).Wipe, true),
+			Kill:    each((*servertest.Server).Kill, false),
+			Start:   each((*servertest.Server).Start, true),
 		},
 		Leftovers: func(ctx context.Context) (all, immortal []string, err error) {
 			var mu sync.Mutex

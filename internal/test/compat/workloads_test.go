@@ -98,7 +98,7 @@ func regressions(name string, before, now workload.Counts) (worse []measure) {
 	} else {
 		add(successes, perCall(succeeds, now) < perCall(succeeded, before)-0.003)
 		add(throughput, float64(succeeds) < 0.9*float64(succeeded))
-		add(requests, requestRatio > 1.25)
+		add(requests, requestRatio > allowedRequests(before, now))
 	}
 	for outcome := range now.Outcomes {
 		isAnswer := outcome == workload.Succeeded || outcome == workload.Held
@@ -107,6 +107,16 @@ func regressions(name string, before, now workload.Counts) (worse []measure) {
 	add(keysLeft, now.KeysLeft > before.KeysLeft)
 	add(logLines, now.Lines > before.Lines)
 	return worse
+}
+
+// allowedRequests returns by what factor the requests may grow. A release that fails every call, or leaves
+// keys locked, saves requests that are worth making.
+func allowedRequests(before, now workload.Counts) float64 {
+	failedAll := before.Outcomes[workload.Succeeded] == 0 && now.Outcomes[workload.Succeeded] > 0
+	if failedAll || now.KeysLeft < before.KeysLeft {
+		return 1.5
+	}
+	return 1.25
 }
 
 func perCall(n int, c workload.Counts) float64 { return float64(n) / float64(c.Calls) }

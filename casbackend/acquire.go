@@ -19,6 +19,7 @@ func (b *Backend) RefusesFor(l locker.Locker) bool { return l == b }
 
 // Acquire implements [locker.Locker].
 func (b *Backend) Acquire(ctx context.Context, req locker.Request) (lease locker.Lease, err error) {
+	req = copyRequest(req)
 	err = b.callNew(ctx, "acquire", req.Key, func(ctx context.Context) error {
 		if err := req.Validate(); err != nil {
 			return backend.Refused(err)

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"iter"
+	"strings"
 	"time"
 
 	"github.com/locker/locker"
@@ -14,6 +15,7 @@ import (
 
 // Inspect implements [locker.Inspector]. The number of waiters is unknown.
 func (b *Backend) Inspect(ctx context.Context, key string) (h locker.Holding, err error) {
+	key = strings.Clone(key)
 	err = b.callNew(ctx, "inspect", key, func(ctx context.Context) error {
 		if !isLockKey(key) {
 			h = holding(key, Entry{})
@@ -105,6 +107,7 @@ func (b *Backend) listPage(ctx context.Context, cursor string, previous []Entry)
 
 // Break implements [locker.Breaker]. The holder notices at its next renewal.
 func (b *Backend) Break(ctx context.Context, held locker.Holding) error {
+	held.Key = strings.Clone(held.Key)
 	return b.call(ctx, "break", held.Key, func(ctx context.Context) error {
 		if err := backend.CheckBreak(held); err != nil {
 			return err

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"io"
 	"log/slog"
+	"strings"
 	"time"
 
 	"github.com/locker/locker"
@@ -134,6 +135,15 @@ func (b *Backend) Close() error {
 		_ = closer.Close() // a pool returns errors for connections that were already broken
 	}
 	return nil
+}
+
+// copyRequest returns req with strings of its own. A store's request can outlive the call, and the caller
+// may then reuse its memory, so the other methods copy their keys too.
+func copyRequest(req locker.Request) locker.Request {
+	req.Key = strings.Clone(req.Key)
+	req.ID = strings.Clone(req.ID)
+	req.Holder = strings.Clone(req.Holder)
+	return req
 }
 
 // call runs the body of an exported method and wraps its error.

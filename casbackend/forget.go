@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"strings"
 	"time"
 
 	"github.com/locker/locker"
@@ -18,6 +19,7 @@ import (
 // For that, Forget may wait for a few seconds after the key's last grant. On a server whose conditional
 // delete is not atomic, such as some that imitate S3, it can delete a lock that is granted meanwhile.
 func (b *Backend) Forget(ctx context.Context, key string) error {
+	key = strings.Clone(key)
 	return b.call(ctx, "forget", key, func(ctx context.Context) error {
 		pruner, ok := b.store.(Pruner)
 		if !ok {

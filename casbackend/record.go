@@ -2,6 +2,7 @@ package casbackend
 
 import (
 	"context"
+	"strings"
 
 	"github.com/locker/locker"
 )
@@ -15,6 +16,7 @@ var _ locker.RecordStore = (*Backend)(nil)
 // A call then takes up to two requests for a value of up to 700 bytes, and about two more for each
 // 768 bytes of a larger one.
 func (b *Backend) ClaimRecord(ctx context.Context, key string, token uint64) (rec locker.Record, err error) {
+	key = strings.Clone(key)
 	err = b.callRecords(ctx, "claim record", locker.Record{Key: key, Token: token}, func(ctx context.Context) (err error) {
 		rec, err = b.records.ClaimRecord(ctx, key, token)
 		return err
@@ -24,11 +26,13 @@ func (b *Backend) ClaimRecord(ctx context.Context, key string, token uint64) (re
 
 // WriteRecord implements [locker.RecordStore].
 func (b *Backend) WriteRecord(ctx context.Context, rec locker.Record) error {
+	rec.Key = strings.Clone(rec.Key)
 	return b.callRecords(ctx, "write record", rec, func(ctx context.Context) error { return b.records.WriteRecord(ctx, rec) })
 }
 
 // ReadRecord implements [locker.RecordStore].
 func (b *Backend) ReadRecord(ctx context.Context, key string) (rec locker.Record, err error) {
+	key = strings.Clone(key)
 	err = b.callRecords(ctx, "read record", locker.Record{Key: key, Token: 1}, func(ctx context.Context) (err error) {
 		rec, err = b.records.ReadRecord(ctx, key)
 		return err
@@ -38,6 +42,7 @@ func (b *Backend) ReadRecord(ctx context.Context, key string) (rec locker.Record
 
 // DeleteRecord implements [locker.RecordStore].
 func (b *Backend) DeleteRecord(ctx context.Context, key string) error {
+	key = strings.Clone(key)
 	return b.callRecords(ctx, "delete record", locker.Record{Key: key, Token: 1}, func(ctx context.Context) error {
 		return b.records.DeleteRecord(ctx, key)
 	})

@@ -2,6 +2,7 @@ package casbackend
 
 import (
 	"context"
+	"strings"
 	"time"
 
 	"github.com/locker/locker"
@@ -18,6 +19,8 @@ func (b *Backend) TransfersFor(t locker.Transferer) bool { return t == locker.Tr
 // Transfer implements [locker.Transferer]. It is one conditional write, so a write of the former
 // holder that is still in flight meets another version.
 func (b *Backend) Transfer(ctx context.Context, from locker.Lease, to locker.Request) (locker.Lease, error) {
+	from.Key, from.ID = strings.Clone(from.Key), strings.Clone(from.ID)
+	to = copyRequest(to)
 	lease := locker.Lease{Key: to.Key, ID: to.ID, Holder: to.Holder, Token: from.Token}
 	err := b.call(ctx, "transfer", from.Key, func(ctx context.Context) error {
 		if err := backend.CheckTransfer(from, to); err != nil {

@@ -6,6 +6,7 @@ import (
 	"database/sql"
 	"errors"
 	"log/slog"
+	"strings"
 	"time"
 
 	"github.com/locker/locker"
@@ -52,7 +53,7 @@ func New(ctx context.Context, db *sql.DB, dialect Dialect, opts Options) (*Backe
 	if db == nil {
 		return nil, backend.Wrap(string(dialect), "open", "", errors.New("the database is nil"))
 	}
-	statements, err := dialect.statements(opts.Table)
+	statements, err := dialect.statements(strings.Clone(opts.Table))
 	s := &store{pool: newPool(db, opts.OwnsDB, statements.activity), sql: statements, mayCreate: !opts.WithoutDDL}
 	s.logger = cmp.Or(opts.Logger, slog.New(slog.DiscardHandler))
 	s.durability.logger = s.logger

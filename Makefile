@@ -42,7 +42,10 @@ setup-long: setup bin/kube-apiserver bin/versitygw ## also build the servers tha
 
 # CI=true gives the conformance suite the wider time limits that the race detector needs. make check vets.
 TEST := CI=true go test -vet=off -race -shuffle=on -p 1 -parallel 4
-LONG_TEST := LOCKER_TEST_LONG=1 PATH="$(CURDIR)/bin:$$PATH" $(TEST) -timeout 20m
+WITH_SERVERS := PATH="$(CURDIR)/bin:$$PATH" $(TEST) -timeout 20m
+LONG_TEST := LOCKER_TEST_LONG=1 $(WITH_SERVERS)
+# DEFERRED names the list of the tests that make test has left out (see internal/servertest/deferred.go).
+REST_OF_TESTS := $(if $(DEFERRED),LOCKER_TEST_LONG=deferred $(WITH_SERVERS) -run "$$(sort -u $(DEFERRED) | paste -sd '|' -)",$(LONG_TEST))
 
 test-short: ## short tier: run the tests that need no server
 	CI=true go test -vet=off -short -parallel 4 ./...
@@ -59,8 +62,8 @@ FAKE_CLOCK := job conformance/internal/mutation internal/test/client
 REAL_CLOCK = $(filter-out $(addprefix %/locker/,$(FAKE_CLOCK)),$(TIERED))
 
 test-long: setup bin/kube-apiserver ## run the long tier of the root module
-	$(LONG_TEST) $(or $(REAL_CLOCK),./...)
-	$(LONG_TEST) -p 2 $(addprefix ./,$(FAKE_CLOCK))
+	$(REST_OF_TESTS) $(or $(REAL_CLOCK),./...)
+	$(REST_OF_TESTS) -p 2 $(addprefix ./,$(FAKE_CLOCK))
 	$(LONG_TEST) -tags locker_portable ./filebackend
 	$(LONG_TEST) -tags locker_portable -run TestMixedVersions/file ./internal/test/compat
 

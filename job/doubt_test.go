@@ -139,7 +139,7 @@ func routines() []routine {
 func TestYearOfCorrectSchedulesIsSilent(t *testing.T) {
 	zones := [][]string{{"America/New_York", "Atlantic/Azores"}, {"Europe/Berlin", "UTC"}, {"America/Chicago", "Australia/Lord_Howe"}}
 	for i, r := range routines() {
-		if !servertest.IsLong() {
+		if !servertest.RunsLong(t) {
 			r.days = min(cmp.Or(r.days, 3), 3)
 		}
 		for _, name := range zones[i%len(zones)] {

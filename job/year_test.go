@@ -76,12 +76,13 @@ func playYear(t *testing.T, s schedule, hostZone *time.Location, seed uint64) (y
 	t.Helper()
 	first := time.Date(2027, 1, 1, 0, 0, 0, 0, hostZone)
 	last := first.AddDate(1, 0, 0)
+	long := servertest.RunsLong(t)
 	faketime.Test(t, func(t *testing.T) {
 		dice, store := rand.New(rand.NewPCG(seed, 0)), membackend.NewStore()
 		hosts := []*host{newHost(t, store, "a"), newHost(t, store, "b"), newHost(t, store, "c")}
 		for clock := first; clock.Before(last); clock = clock.Add(30 * time.Minute) {
 			// Below the long tier, an hourly schedule is played only around the clock changes.
-			quiet := !servertest.IsLong() && s.job.Every == time.Hour && (clock.Day() < 25 || clock.Month() != time.March && clock.Month() != time.October)
+			quiet := !long && s.job.Every == time.Hour && (clock.Day() < 25 || clock.Month() != time.March && clock.Month() != time.October)
 			if s.fires(clock) && !quiet {
 				y.playTick(t, s.job, clock.Add(-s.early), hosts, dice)
 			}

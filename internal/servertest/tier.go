@@ -28,8 +28,26 @@ func isShort() bool {
 	return testing.Short()
 }
 
-// IsLong reports whether the long tier is running.
-func IsLong() bool { return os.Getenv("LOCKER_TEST_LONG") != "" }
+func inLongTier() bool { return os.Getenv("LOCKER_TEST_LONG") != "" }
+
+// RunsLong reports whether the long tier is running, for a test that does more there.
+func RunsLong(tb testing.TB) bool {
+	tb.Helper()
+	if !inLongTier() {
+		Must(tb, noteDeferred(patternOf(tb.Name())))
+	}
+	return inLongTier()
+}
+
+// IsLong is [RunsLong] for released tests. It cannot name its test, so the long tier would repeat all.
+func IsLong() bool {
+	if !inLongTier() {
+		if err := noteDeferred("."); err != nil {
+			panic(err)
+		}
+	}
+	return inLongTier()
+}
 
 // Standard leaves a test out of the short tier. Starting a server does that too.
 func Standard(tb testing.TB) {
@@ -42,7 +60,7 @@ func Standard(tb testing.TB) {
 // Long leaves a test to the long tier. Long tests need more than go test's default timeout.
 func Long(tb testing.TB) {
 	tb.Helper()
-	if !IsLong() {
+	if !RunsLong(tb) {
 		tb.Skip("long test: set LOCKER_TEST_LONG=1, or use make test-all")
 	}
 }
@@ -84,15 +102,21 @@ var longChecks = regexp.MustCompile("^(" + strings.Join([]string{
 
 // ByTier leaves the slow conformance checks to the long tier.
 func ByTier(t *testing.T) Rows {
-	return Rows{t, func(check string) bool { return IsLong() || IsNamed() || !longChecks.MatchString(check) }}
+	return split(t, func(check string) bool { return !longChecks.MatchString(check) })
 }
 
 // Short leaves all but the matching checks to the long tier. Released tests call it by this name.
-func Short(t *testing.T, checks string) Rows {
-	if IsLong() || IsNamed() {
+func Short(t *testing.T, checks string) Rows { return split(t, regexp.MustCompile(checks).MatchString) }
+
+// split divides a suite between the standard and the long tier.
+func split(t *testing.T, isStandard func(check string) bool) Rows {
+	switch {
+	case runsOnlyDeferred():
+		return Rows{t, func(check string) bool { return !isStandard(check) }}
+	case RunsLong(t), IsNamed():
 		return Rows{T: t}
 	}
-	return Rows{t, regexp.MustCompile(checks).MatchString}
+	return Rows{t, isStandard}
 }
 
 // routedChecks are the slow checks whose result depends on how requests reach the servers.
@@ -120,5 +144,5 @@ func Variant(t *testing.T, checks string) Rows {
 // Only limits a suite to the matching checks, even with -run. It is for a mock that cannot pass the rest.
 func Only(t *testing.T, checks string) Rows { return Rows{t, regexp.MustCompile(checks).MatchString} }
 
-// IsNamed reports whether -run has selected the tests.
-func IsNamed() bool { return flag.Lookup("test.run").Value.String() != "" }
+// IsNamed reports whether somebody has asked for the tests with -run.
+func IsNamed() bool { return flag.Lookup("test.run").Value.String() != "" && !runsOnlyDeferred() }

@@ -23,7 +23,7 @@ var simulations = flag.Uint64("simulations", 100, "how many runs TestSimulation 
 func TestSimulation(t *testing.T) {
 	var done, lost int
 	seeds := *simulations
-	if !servertest.IsLong() && !servertest.IsNamed() {
+	if !servertest.RunsLong(t) && !servertest.IsNamed() {
 		seeds = min(seeds, 25)
 	}
 	for seed := range seeds {

@@ -146,7 +146,7 @@ func playWith(t *testing.T, d *deployment, events []event, play func(*testing.T,
 			run := func() { t.Run(s.name+"/"+e.name, func(t *testing.T) { report(t, play(t, s, e, a)) }) }
 			switch {
 			case a.play == nil:
-			case !servertest.IsLong() && (e.slow || e.serverWide):
+			case (e.slow || e.serverWide) && !servertest.RunsLong(t):
 			case e.serverWide:
 				afterwards = append(afterwards, run)
 			default:

@@ -130,8 +130,8 @@ func (j *job) hold(ctx context.Context, client *locker.Client) error {
 		}
 		// Compensate before the release, so that nobody else starts first if renewals recover.
 		if lock := j.exit.expiring; lock != nil && j.valid() {
-			j.failure.cancel() // the script needs the renewals
 			j.compensate(lock.Key(), lock.Token(), "expiring")
+			j.failure.deadline = time.Time{} // the script's time does not count
 			compensated = true
 		}
 		endRelease = j.limitRelease(client.Locker())
@@ -145,7 +145,6 @@ func (j *job) hold(ctx context.Context, client *locker.Client) error {
 	}
 	endWait()
 	endRelease()
-	j.failure.cancel()
 	lost, isLost := errors.AsType[*locker.LostError](err)
 	if isLost && lost.Reason == locker.ReasonTaken {
 		defer j.freeRevoked(ctx, client)

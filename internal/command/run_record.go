@@ -42,7 +42,8 @@ func (j *job) checkRecords(ctx context.Context, l locker.Locker) error {
 func (j *job) runRecorded(ctx context.Context, client *locker.Client) {
 	ctx, interrupt := context.WithCancelCause(ctx)
 	defer interrupt(nil)
-	j.failure.backend = client.Locker()
+	store, _ := recordStore(client.Locker()) // checkRecords has found it
+	j.spec.Records = j.failure.limit(store)
 	onSignal := func(err error) {
 		j.failure.begin()
 		j.failure.enforce()

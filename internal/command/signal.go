@@ -75,49 +75,13 @@ func afterTermination(f func()) (stop func()) {
 // Docker kills it after ten seconds.
 const releaseAfterSignal = 5 * time.Second
 
-// failureAfterSignal is the same limit for the record of a failure and the release together. It is a
-// little longer than the record's one attempt, so that a blocked record does not prevent the release.
-const failureAfterSignal = 6 * time.Second
-
-// failureLimit applies failureAfterSignal to a run.
-type failureLimit struct {
-	backend  locker.Locker
-	deadline time.Time   // zero until the run has failed
-	timer    *time.Timer // nil until the run has been told to end
-}
-
-// begin notes that the run has failed.
-func (f *failureLimit) begin() {
-	if f.deadline.IsZero() {
-		f.deadline = time.Now().Add(failureAfterSignal)
-	}
-}
-
-// enforce closes the backend at the deadline, which ends its requests. Call it after begin.
-func (f *failureLimit) enforce() {
-	if f.timer == nil {
-		f.timer = time.AfterFunc(time.Until(f.deadline), func() { _ = f.backend.Close() })
-	}
-}
-
-// cancel undoes begin and enforce.
-func (f *failureLimit) cancel() {
-	if f.timer != nil {
-		f.timer.Stop()
-	}
-	f.deadline, f.timer = time.Time{}, nil
-}
-
 // limitRelease is called when the release begins, and stop when it has ended. If a fatal signal arrives
 // before or during the release, it closes l once the release has taken releaseAfterSignal, or sooner after
 // the record of a failure. The exit status stays the command's.
 func (j *job) limitRelease(l locker.Locker) (stop func()) {
-	deadline := time.Now().Add(releaseAfterSignal)
-	if shared := j.failure.deadline; !shared.IsZero() && shared.Before(deadline) {
-		deadline = shared
-	}
+	deadline := time.Now().Add(j.failure.leftForRelease())
 	return background(func(ctx context.Context) {
-		told := j.exit.interrupt != nil
+		told := j.exit.interrupt != nil || j.failure.enforced
 		if !told && j.ticket == nil { // runStep handles the signals of a step
 			j.stopped = j.awaitSignal(ctx)
 			told = j.stopped != nil

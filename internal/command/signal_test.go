@@ -56,20 +56,20 @@ func TestSignalLimitsTheRelease(t *testing.T) {
 func testSignalLimitsTheRelease(t *testing.T, server *servertest.Server, url string) {
 	dir := t.TempDir()
 	b := backend{T: t, url: url}
-	begin := func(key, script string, flags ...string) *started {
+	begin := func(key, onUSR1 string, flags ...string) *started {
 		began := filepath.Join(dir, key)
-		s := b.start(append([]string{"run", "--key", key, "-c", "echo >" + began + "; " + script}, flags...)...)
+		script := "trap '" + onUSR1 + "' USR1; echo >" + began + "; while :; do sleep 0.2; done"
+		s := b.start(append([]string{"run", "--key", key, "-c", script}, flags...)...)
 		exists(t, began)
 		return s
 	}
 	const finished = 3 // an exit code that must survive the signal
-	working := begin("working", "exec sleep 60")
-	const untilUSR1 = " USR1; while :; do sleep 0.05; done"
-	releasing := begin("releasing", "trap 'exit 3'"+untilUSR1)
-	recorded := begin("recorded", "exec sleep 60", "--record", "--ttl", "1m")
-	recording := begin("recording", "trap 'exit 3'"+untilUSR1, "--record", "--ttl", "1m")
-	saving := begin("saving", "trap '"+program+" checkpoint 1'"+untilUSR1, "--record", "--ttl", "1m")
-	succeeded := begin("succeeded", "trap 'exit 0'"+untilUSR1, "--record", "--ttl", "1m")
+	working := begin("working", "")
+	releasing := begin("releasing", "exit 3")
+	recorded := begin("recorded", "", "--record", "--ttl", "1m")
+	recording := begin("recording", "exit 3", "--record", "--ttl", "1m")
+	saving := begin("saving", program+" checkpoint 1", "--record", "--ttl", "1m")
+	succeeded := begin("succeeded", "exit 0", "--record", "--ttl", "1m")
 
 	servertest.Must(t, server.Pause(t.Context()))
 	resume := sync.OnceFunc(func() { servertest.Must(t, server.Resume(t.Context())) })

@@ -140,3 +140,7 @@ bin/golangci-lint: tools/go.mod tools/go.sum
 bin/vet: tools/go.mod tools/go.sum tools/vet/main.go
 	go build -C tools -o $(CURDIR)/$@ ./vet
 	@touch $@
+
+.PHONY: dist
+dist: ## build the command for Linux and macOS into dist/, with licenses and checksums
+	tools/dist.sh

@@ -137,11 +137,15 @@ func helpCommand() *cli.Command {
 	}
 }
 
+// distVersion is set by the linker in tools/dist.sh. Go records no version for a workspace's module.
+var distVersion string
+
 func printVersion(context.Context, *cli.Command) error {
-	version := "unknown"
-	if info, ok := debug.ReadBuildInfo(); ok && info.Main.Version != "" {
-		version = info.Main.Version
+	var moduleVersion string
+	if info, ok := debug.ReadBuildInfo(); ok {
+		moduleVersion = info.Main.Version
 	}
+	version := cmp.Or(distVersion, moduleVersion, "unknown")
 	_, err := fmt.Printf("locker %s (%s, %s/%s)\n", version, runtime.Version(), runtime.GOOS, runtime.GOARCH)
 	return err
 }

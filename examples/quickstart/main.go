@@ -16,19 +16,24 @@ import (
 )
 
 func main() {
-	ctx := context.Background()
+	if err := run(context.Background()); err != nil {
+		log.Fatal(err) // outside run, because it would skip Close
+	}
+}
+
+func run(ctx context.Context) error {
 	client, err := locker.Open(ctx, os.Getenv("LOCKER_URL"))
 	if err != nil {
-		log.Fatal(err)
+		return err
 	}
 	defer client.Close()
 
-	switch err := client.Do(ctx, "report", buildReport, locker.WithNoWait()); {
-	case errors.Is(err, locker.ErrHeld):
+	err = client.Do(ctx, "report", buildReport, locker.WithNoWait())
+	if errors.Is(err, locker.ErrHeld) {
 		fmt.Println("another process is building the report")
-	case err != nil:
-		log.Fatal(err)
+		return nil
 	}
+	return err
 }
 
 func buildReport(ctx context.Context, lock *locker.Lock) error {

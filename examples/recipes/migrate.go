@@ -12,7 +12,8 @@ import (
 // Migrate applies the pending migrations on one host at a time. The others wait and then find nothing
 // to do. If the lock is lost, the context is canceled and the running migration rolls back.
 //
-// It needs no job record, because goose records its own progress.
+// Keep the locks outside the database that the migrations change, or a migration can drop their table.
+// No job record is needed, because goose records its own progress.
 func Migrate(ctx context.Context, client *locker.Client, provider *goose.Provider) error {
 	return client.Do(ctx, "migrations", func(ctx context.Context, _ *locker.Lock) error {
 		_, err := provider.Up(ctx)

@@ -37,7 +37,7 @@ CI runs the suite on Redis 7.0, etcd 3.7 and PostgreSQL 15, and on these servers
 | versitygw (S3) | 1.8 | one server |
 
 No hosted service has been tested, and neither have Dragonfly, TiDB, CockroachDB or network file systems.
-Galera is not in the matrix, but has [been tried](sql.md#set-up-and-permissions).
+Galera is not in the matrix, and [needs care](sql.md#set-up-and-permissions).
 `
 
 // topology is an arrangement of servers, and the tests that cover it.

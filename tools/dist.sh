@@ -5,6 +5,7 @@ set -eu
 cd "$(dirname "$0")/.."
 
 platforms="linux/amd64 linux/arm64 darwin/amd64 darwin/arm64"
+host=$(go env GOHOSTOS)/$(go env GOHOSTARCH)
 core=github.com/locker/locker
 
 # The root module's tag, or else the commit. The tags of nested modules do not match.
@@ -32,6 +33,8 @@ copy_licenses() {
 			exit 1
 		fi
 	done
+	# The MySQL driver's license requires saying where its source is.
+	echo 'Each directory is the path of a Go module, where its source is published. "go version -m locker" prints the versions.' >"$1/README"
 }
 
 rm -rf dist
@@ -43,6 +46,11 @@ for platform in $platforms; do
 	copy_licenses "dist/$name/licenses"
 	go -C s3backend build -o "../dist/$name/locker" -gcflags=all=-dwarf=false \
 		-ldflags "-s -w -X $core/internal/command.distVersion=$version" ./cmd/locker
+	# The linker ignores -X for a variable that does not exist.
+	if [ "$platform" = "$host" ] && ! "dist/$name/locker" version | grep -qF "locker $version "; then
+		echo "dist: the command does not report the version $version" >&2
+		exit 1
+	fi
 	tar -C dist -cf "dist/$name.tar" --format=gnu --sort=name --mtime="@$committed" \
 		--owner=0 --group=0 --numeric-owner --mode=u=rwX,go=rX,a-s "$name"
 	gzip -n "dist/$name.tar"

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/locker/locker"
+	"github.com/locker/locker/casbackend/internal/fairness"
 	"github.com/locker/locker/internal/backend"
 	"github.com/locker/locker/internal/pace"
 )
@@ -27,11 +28,11 @@ func (b *Backend) Acquire(ctx context.Context, req locker.Request) (lease locker
 		if isReserved(req.Key) {
 			return backend.Refused(errReserved)
 		}
-		a := acquisition{Backend: b, req: req, began: time.Now()}
+		a := acquisition{Backend: b, req: req, fair: b.fairness.NewCall(req.Key, req.NoWait)}
 		var err error
 		lease, err = a.run(ctx)
-		if err != nil && a.atRisk && hasLeft(ctx) {
-			b.noteLostCall(req.Key, a.began)
+		if err != nil {
+			a.fair.NoteFailure(ctx)
 		}
 		_, plainlyHeld := err.(*locker.HeldError) //nolint:errorlint // a plain result stays plain
 		switch {
@@ -60,18 +61,13 @@ func (e afterWrite) As(target any) bool { return errors.As(e.error, target) }
 type acquisition struct {
 	*Backend
 	req   locker.Request
-	began time.Time
-	wrote bool // a write has taken effect, or still may
+	fair  fairness.Call // decides only when to look at the key
+	wrote bool          // a write has taken effect, or still may
 
-	seen     Entry         // by the latest look
-	lookTook time.Duration // how long that took
+	seen Entry // by the latest look
 
 	lostRace bool      // its latest write has met a conflict
 	beaten   time.Time // when it last found that a rival had won such a race; zero if none has
-
-	follows *lastRelease // this Backend's release that preceded the latest look, or nil
-	atRisk  bool         // it has made a pause that is to blame if the caller gives up
-	demand  *demand      // nil until the key is refused
 }
 
 // Many locks are held briefly, so a waiter's first pauses are short: 1/8 and 3/8 of the poll interval.
@@ -87,25 +83,21 @@ func (a *acquisition) run(ctx context.Context) (locker.Lease, error) {
 	var held error // the latest refusal; nil until the call has begun to wait
 	delay := a.opts.PollInterval / firstPollDivisor
 	for {
-		a.giveWay(ctx)
+		a.fair.GiveWay(ctx)
 		start := time.Now()
 		lease, err := a.try(ctx)
-		a.lookTook = time.Since(start)
+		a.fair.LookTook = time.Since(start)
 		switch {
 		case err == nil:
 			return lease, nil
 		case errors.Is(err, locker.ErrHeld) && a.req.NoWait:
-			a.noteRefusal(a.seen.Token)
+			a.fair.NoteRefusal(a.seen.Token)
 			return locker.Lease{}, err
 		case errors.Is(err, locker.ErrHeld):
 			held = err
-			a.atRisk = false // the pause has served another process
-			nextNotice := a.noteRefusal(a.seen.Token)
-			if overtaken := !nextNotice.IsZero(); overtaken {
-				delay = min(delay, a.overtakenDelay())
-			}
-			w.pause(ctx, jitter(delay), a.seen, a.lookBy(ctx, nextNotice))
-			delay = min(pollGrowth*delay, a.opts.PollInterval)
+			sleep, limit := a.fair.NextLook(ctx, a.seen.Token, delay)
+			w.pause(ctx, jitter(sleep), a.seen, limit)
+			delay = min(pollGrowth*sleep, a.opts.PollInterval)
 		case ctx.Err() == nil: // anything but the end of a wait
 			return locker.Lease{}, err
 		case a.keepsLosing(err):
@@ -140,39 +132,6 @@ func (a *acquisition) see(e Entry) {
 	a.seen = e
 }
 
-// timerSlack allows for a timer that fires late on a busy machine.
-const timerSlack = 25 * time.Millisecond
-
-// timeToSpare returns the time until the call must look at the key for the last time, so that a grant
-// still arrives before ctx's deadline.
-func (a *acquisition) timeToSpare(ctx context.Context) time.Duration {
-	deadline, ok := ctx.Deadline()
-	if !ok {
-		return forever
-	}
-	look := a.lookTook
-	if look == 0 && a.follows != nil {
-		look = a.follows.grantTook
-	}
-	grant := 3 * look // a read, and a write that may be twice as slow
-	wholeWait := deadline.Sub(a.began)
-	slack := min(timerSlack, wholeWait/4)
-	return time.Until(deadline) - grant - slack
-}
-
-// lookBy returns how long the waiter may pause even if it has no news: until its last look, or until
-// its next notice is due.
-func (a *acquisition) lookBy(ctx context.Context, nextNotice time.Time) time.Duration {
-	limit := a.timeToSpare(ctx)
-	if limit <= 0 { // that was the last look
-		limit = forever
-	}
-	if !nextNotice.IsZero() {
-		limit = min(limit, time.Until(nextNotice))
-	}
-	return limit
-}
-
 // try takes the key if it is free.
 func (a *acquisition) try(ctx context.Context) (locker.Lease, error) {
 	start := time.Now()
@@ -183,7 +142,9 @@ func (a *acquisition) try(ctx context.Context) (locker.Lease, error) {
 		err = a.update(ctx, req.Key, func(ctx context.Context, e Entry) error { return a.decide(ctx, &lease, e) })
 	}
 	if err == nil {
-		a.noteGrant(&lease, time.Since(start))
+		state := lease.State.(lastWrite)
+		state.grant = a.fair.NoteGrant(lease.Token, a.seen.Token, time.Since(start))
+		lease.State = state
 	}
 	return lease, err
 }
@@ -213,23 +174,9 @@ func (a *acquisition) decide(ctx context.Context, lease *locker.Lease, e Entry) 
 		a.wrote = true
 	}
 	if a.lostRace && !a.req.NoWait {
-		a.noteLostRace(e.Token, time.Since(start))
+		a.fair.NoteLostRace(e.Token, time.Since(start))
 	}
 	return err
-}
-
-// noteGrant records what a grant means for the turns of this Backend and of others.
-func (a *acquisition) noteGrant(lease *locker.Lease, took time.Duration) {
-	state := lease.State.(lastWrite)
-	state.turn = a.turnOf(*lease, a.seen.Token, time.Now().Add(-took))
-	state.granted = time.Now()
-	state.grantTook = took
-	state.called = a.began
-	state.atRisk = a.atRisk
-	lease.State = state
-	if d, ok := a.demands.get(lease.Key); ok {
-		d.satisfy()
-	}
 }
 
 // create writes a free record for a key that has none, and returns ErrConflict to have it read. The

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/locker/locker"
+	"github.com/locker/locker/casbackend/internal/fairness"
 )
 
 func TestWaitLooksShortlyBeforeItEnds(t *testing.T) {
@@ -20,7 +21,7 @@ func TestWaitLooksShortlyBeforeItEnds(t *testing.T) {
 					store = &streamer{Store: store, mem: f.store, broken: silent}
 				}
 				first := f.acquire(f.rival, "k")
-				time.AfterFunc(wait-min(wait/4, timerSlack)-4*delay, func() { _ = f.rival.Release(f.Context(), first) })
+				time.AfterFunc(wait-min(wait/4, fairness.TimerSlack)-4*delay, func() { _ = f.rival.Release(f.Context(), first) })
 				if _, err := f.acquireWithin(f.open(store), wait); err != nil {
 					f.Errorf("a wait of %v (with a silent stream: %v) missed the release: %v", wait, streams, err)
 				}

@@ -10,6 +10,8 @@ import (
 	"time"
 
 	"github.com/locker/locker"
+	"github.com/locker/locker/casbackend/internal/fairness"
+	"github.com/locker/locker/casbackend/internal/recent"
 	"github.com/locker/locker/internal/backend"
 	"github.com/locker/locker/internal/backend/outage"
 	"github.com/locker/locker/internal/pace"
@@ -54,14 +56,12 @@ type Backend struct {
 	allowance  time.Duration // its resolution and skew
 	prunes     bool          // records are deleted without a floor
 
-	finished  backend.Finished           // requests that must not be granted again
-	released  backend.Finished           // leases that this Backend has released, or may have
-	releases  recent[*lastRelease]       // by key; see turn.go
-	demands   recent[*demand]            // by key; see notice.go
-	limits    recent[time.Duration]      // by key; see caller.go
-	senders   recent[string]             // by the ID of a Transfer's request, the ID whose record it replaces
-	abandoned recent[*backend.Abandoned] // by request ID; see granter.go
+	finished  backend.Finished               // requests that must not be granted again
+	released  backend.Finished               // leases that this Backend has released, or may have
+	senders   recent.Map[string]             // by the ID of a Transfer's request, the ID whose record it replaces
+	abandoned recent.Map[*backend.Abandoned] // by request ID; see granter.go
 	received  backend.Received
+	fairness  *fairness.Policy
 	waiters   waiters
 	followers followers
 	repeats   repeater // of writes
@@ -84,12 +84,11 @@ func New(ctx context.Context, store Store, opts Options) (*Backend, error) {
 	}
 	b := &Backend{store: store, opts: opts, gate: backend.NewGate(), wrote: make(chan struct{}, 1)}
 	b.outages = &outage.Tracker{Gate: b.gate, Probe: b.probe}
-	b.senders.lifetime = senderLifetime
-	b.abandoned.lifetime = backend.FinishedFor
+	b.senders.Lifetime = senderLifetime
+	b.abandoned.Lifetime = backend.FinishedFor
 	b.followers.byKey = make(map[string]*follower)
-	b.releases.lifetime = max(b.turnLength(), pace.Silence)
-	b.demands.lifetime = b.turnLength()
-	b.limits.lifetime = limitLifetime
+	rules := fairness.Rules{Poll: opts.PollInterval, NoticeLifetime: b.noticeLifetime(), RecentNotice: retention}
+	b.fairness = fairness.New(rules, b.readNotice, b.postInBackground)
 	if records, ok := store.(locker.RecordStore); ok {
 		b.records = records
 	} else {
@@ -174,6 +173,44 @@ func (b *Backend) enter(ctx context.Context, f func(context.Context) error) erro
 		<-ctx.Done() // a connection's deadline can pass just before the context's
 	}
 	return backend.Interrupted(ctx, err)
+}
+
+// get calls the store's Get, checks the result, and allows for a CoarseClock.
+func (b *Backend) get(ctx context.Context, key string) (Entry, error) {
+	sent := time.Now()
+	e, err := b.store.Get(ctx, key)
+	outage.Note(ctx, sent, err)
+	if err != nil {
+		return e, err
+	}
+	if err := verifyEntry(e); err != nil {
+		return e, err
+	}
+	if b.resolution == 0 { // the store claims an exact clock
+		suspect := b.clock.becameSuspect(e.Now)
+		if suspect {
+			b.opts.Logger.WarnContext(ctx, "the store's clock seems to count whole seconds, so locks can expire early", "backend", b.opts.Name)
+		}
+	}
+	return b.withAllowance(e), nil
+}
+
+// withAllowance moves Written to the latest time at which the write can have happened, so that a
+// CoarseClock never makes a record look older than it is.
+func (b *Backend) withAllowance(e Entry) Entry {
+	e.Written = e.Written.Add(b.allowance)
+	return e
+}
+
+// put calls the store's Put and checks the result.
+func (b *Backend) put(ctx context.Context, key string, old Version, rec Record) (Version, error) {
+	b.wakeCollector()
+	version, err := b.store.Put(ctx, key, old, rec)
+	isNew := version != "" && version != old
+	if err == nil && !isNew {
+		err = violation("Put returned an empty or unchanged version")
+	}
+	return version, err
 }
 
 // attemptTimeout limits a read and the write that is based on it. It frees a waiter from a dead

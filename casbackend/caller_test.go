@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/locker/locker"
+	"github.com/locker/locker/casbackend/internal/fairness"
 )
 
 // handler is a process whose goroutines serve one request after another under the key "k".
@@ -113,8 +114,8 @@ func TestHandlerYieldsToWaiter(t *testing.T) {
 			run(t, func(f fixture) {
 				defer h.start(f)()
 				waiter := f.open(&distant{Store: f.store, delay: ms})
-				time.Sleep(2 * waiter.turnLength()) // so that it has lost its one call
-				lease, err := f.acquireWithin(waiter, 20*waiter.turnLength())
+				time.Sleep(2 * waiter.fairness.TurnLength()) // so that it has lost its one call
+				lease, err := f.acquireWithin(waiter, 20*waiter.fairness.TurnLength())
 				f.want(err, nil)
 				f.want(waiter.Release(f.Context(), lease), nil)
 			})
@@ -126,7 +127,7 @@ func TestHandlerYieldsToWaiter(t *testing.T) {
 func retakeUntilPauseIsOwed(f fixture, client *locker.Client) *locker.Lock {
 	first, err := client.Acquire(f.Context(), "k")
 	f.want(err, nil)
-	time.Sleep(f.b.turnLength())
+	time.Sleep(f.b.fairness.TurnLength())
 	f.want(first.Release(f.Context()), nil)
 	second, err := client.Acquire(f.Context(), "k", locker.WithNoWait())
 	f.want(err, nil)
@@ -156,7 +157,7 @@ func TestPauseInReleaseEndsWithItsCaller(t *testing.T) {
 				time.AfterFunc(100*ms, cancel)
 				return ctx
 			},
-			100 * ms, 100*ms + pauseStep,
+			100 * ms, 100*ms + fairness.PauseStep,
 		},
 	} {
 		run(t, func(f fixture) {
@@ -181,7 +182,7 @@ func TestWorkThatRunsUntilItIsCanceledKeepsItsPauses(t *testing.T) {
 		defer client.Close()
 		const turns = 10
 		pauses := 0
-		for end := time.Now().Add(turns * f.b.turnLength()); time.Now().Before(end); {
+		for end := time.Now().Add(turns * f.b.fairness.TurnLength()); time.Now().Before(end); {
 			ctx, cancel := handler{limit: time.Second, canceled: true}.newRequest(f.Context())
 			start := time.Now()
 			f.want(client.Do(ctx, "k", func(ctx context.Context, _ *locker.Lock) error {
@@ -205,7 +206,7 @@ func TestStrayCancellationKeepsThePauses(t *testing.T) {
 		client, err := locker.New(f.b)
 		f.want(err, nil)
 		defer client.Close()
-		long := handler{work: f.b.turnLength(), limit: time.Hour, canceled: true}
+		long := handler{work: f.b.fairness.TurnLength(), limit: time.Hour, canceled: true}
 		stray := handler{limit: 10 * ms, canceled: true}
 		if !long.serve(f, client) || stray.serve(f, client) {
 			f.Fatal("the second call was not canceled in a pause")
@@ -221,17 +222,17 @@ func TestStrayCancellationKeepsThePauses(t *testing.T) {
 // Later calls are too brief to show that their callers would wait longer than the one that hung up.
 func TestPausesResumeAfterAStrayCancellation(t *testing.T) {
 	run(t, func(f fixture) {
-		f.b.limits.lifetime = 2 * f.b.turnLength()
+		f.b.fairness.Limits.Lifetime = 2 * f.b.fairness.TurnLength()
 		client, err := locker.New(f.b)
 		f.want(err, nil)
 		defer client.Close()
-		long := handler{work: f.b.turnLength(), limit: time.Hour, canceled: true}
+		long := handler{work: f.b.fairness.TurnLength(), limit: time.Hour, canceled: true}
 		stray := handler{limit: 20 * ms, canceled: true}
 		if !long.serve(f, client) || stray.serve(f, client) {
 			f.Fatal("the second call was not canceled in a pause")
 		}
 		brief := handler{work: 15 * ms, limit: time.Hour, canceled: true}
-		for end := time.Now().Add(3 * f.b.limits.lifetime); time.Now().Before(end); {
+		for end := time.Now().Add(3 * f.b.fairness.Limits.Lifetime); time.Now().Before(end); {
 			start := time.Now()
 			brief.serve(f, client)
 			if time.Since(start) >= defaultPollInterval {
@@ -248,13 +249,13 @@ func TestProcessThatKeepsBeingRefusedGetsWholePauses(t *testing.T) {
 		client, err := locker.New(f.b)
 		f.want(err, nil)
 		defer client.Close()
-		f.b.noteLostCall("k", time.Now().Add(-100*ms))
+		f.b.fairness.Limits.Put("k", 100*ms)
 		earlier := f.acquire(f.b, "k")
 		f.rival.postNotice(f.Context(), "k", earlier.Token)
 		f.want(f.b.Release(f.Context(), earlier), nil)
 		time.Sleep(defaultPollInterval)
 
-		handler{work: f.b.turnLength(), limit: time.Hour, canceled: true}.serve(f, client)
+		handler{work: f.b.fairness.TurnLength(), limit: time.Hour, canceled: true}.serve(f, client)
 		start := time.Now()
 		handler{limit: time.Hour, canceled: true}.serve(f, client)
 		if paused := time.Since(start); paused != defaultPollInterval {

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/locker/locker"
+	"github.com/locker/locker/casbackend/internal/fairness"
 	"github.com/locker/locker/internal/backend"
 	"github.com/locker/locker/internal/pace"
 )
@@ -135,13 +136,9 @@ func (b *Backend) renew(ctx context.Context, leases []locker.Lease) ([]Version, 
 
 // lastWrite is the State of a lease.
 type lastWrite struct {
-	version   Version
-	expires   time.Time     // by the local clock, and no later than at the store
-	turn      turn          // to which the grant belongs
-	granted   time.Time     // when Acquire got the lease; zero after a Transfer
-	grantTook time.Duration // how long the look took that got the lease
-	called    time.Time     // when that Acquire began
-	atRisk    bool          // see acquisition.atRisk
+	version Version
+	expires time.Time      // by the local clock, and no later than at the store
+	grant   fairness.Grant // zero after a Transfer
 }
 
 // outdated returns the state of a lease whose record must be read before the next write.

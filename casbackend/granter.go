@@ -39,7 +39,7 @@ func (a *acquisition) grantInOneStep(ctx context.Context, lease *locker.Lease) e
 	if !ok {
 		return errReadFirst
 	}
-	a.abandoned.forget(lease.ID) // it says nothing about this attempt
+	a.abandoned.Forget(lease.ID) // it says nothing about this attempt
 	g := backend.Grant{Key: lease.Key, ID: lease.ID, Holder: lease.Holder, TTL: lease.TTL}
 	g.Finished = func() bool { return a.finished.Has(g.ID) }
 	err := within(ctx, attemptTimeout, func(ctx context.Context) error {
@@ -51,7 +51,7 @@ func (a *acquisition) grantInOneStep(ctx context.Context, lease *locker.Lease) e
 		if abandoned, ok := errors.AsType[*backend.Abandoned](err); ok {
 			err = abandoned.Err
 			if !a.wrote { // the store knows nothing of an earlier write
-				a.abandoned.put(g.ID, abandoned)
+				a.abandoned.Put(g.ID, abandoned)
 			}
 		}
 		outage.Note(ctx, start, err)
@@ -85,7 +85,7 @@ func (a *acquisition) grantInOneStep(ctx context.Context, lease *locker.Lease) e
 
 // isUndone reports whether the store has itself withdrawn a request whose caller left.
 func (b *Backend) isUndone(ctx context.Context, id string) bool {
-	abandoned, ok := b.abandoned.get(id)
+	abandoned, ok := b.abandoned.Get(id)
 	return ok && abandoned.Undone(ctx)
 }
 

@@ -27,7 +27,11 @@ func (b *Backend) Release(ctx context.Context, lease locker.Lease) error {
 		if err := backend.CheckKey(lease.Key); err != nil {
 			return err
 		}
-		return b.releaseInTurn(ctx, lease)
+		state, _ := lease.State.(lastWrite)
+		release := b.fairness.BeginRelease(ctx, lease.Key, lease.Token, state.grant)
+		err := b.release(ctx, lease)
+		b.fairness.EndRelease(ctx, lease.Key, release, err)
+		return err
 	})
 }
 
@@ -61,9 +65,9 @@ func (b *Backend) withdraw(ctx context.Context, key, id string) error {
 	if !valid {
 		return nil // Acquire sent nothing
 	}
-	sender, isTransfer := b.senders.get(id)
+	sender, isTransfer := b.senders.Get(id)
 	if isTransfer {
-		b.senders.put(id, sender) // this call may have to be repeated
+		b.senders.Put(id, sender) // this call may have to be repeated
 	}
 	var first *Entry
 	return b.update(ctx, key, func(ctx context.Context, e Entry) error {

@@ -4,6 +4,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/locker/locker/casbackend/internal/recent"
 	"github.com/locker/locker/internal/faketime"
 )
 
@@ -21,13 +22,13 @@ func TestSlowReplyIsForgotten(t *testing.T) {
 
 func TestSenderIsRememberedForItsLifetime(t *testing.T) {
 	faketime.Test(t, func(t *testing.T) {
-		senders := recent[string]{lifetime: senderLifetime}
+		senders := recent.Map[string]{Lifetime: senderLifetime}
 		for range 10 { // at different points of a generation
 			time.Sleep(senderLifetime / 7)
-			senders.put("id", "sender")
+			senders.Put("id", "sender")
 			for _, want := range []bool{true, false} {
 				time.Sleep(senderLifetime)
-				if _, got := senders.get("id"); got != want {
+				if _, got := senders.Get("id"); got != want {
 					t.Fatalf("remembered = %v, want %v", got, want)
 				}
 			}

@@ -34,7 +34,7 @@ func (b *Backend) Transfer(ctx context.Context, from locker.Lease, to locker.Req
 			return err
 		}
 		return b.update(backend.ForHolder(ctx), from.Key, func(ctx context.Context, e Entry) error {
-			b.senders.put(to.ID, from.ID)
+			b.senders.Put(to.ID, from.ID)
 			heldByEither := e.heldBy(from.ID) || e.heldBy(to.ID) // a repeated call finds the new holder
 			holds := heldByEither && e.Token == from.Token
 			if !holds || b.finished.Has(to.ID) { // checked after the read: see withdraw

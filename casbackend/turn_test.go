@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/locker/locker"
+	"github.com/locker/locker/casbackend/internal/fairness"
 )
 
 // distant delays the requests to a Store, counts its notices and hides its optional interfaces.
@@ -117,7 +118,7 @@ func TestRetakerYieldsToWaiter(t *testing.T) {
 					// The delay makes it lose every race for the key.
 					store := &distant{Store: f.store, delay: time.Millisecond}
 					waiter, start := f.open(store), time.Now()
-					limit := 2*waiter.turnLength() + 2*r.hold
+					limit := 2*waiter.fairness.TurnLength() + 2*r.hold
 					lease, err := f.acquireWithin(waiter, min(wait, limit))
 					for errors.Is(err, locker.ErrHeld) && time.Since(start) < limit {
 						lease, err = f.acquireWithin(waiter, wait)
@@ -143,7 +144,7 @@ func TestShortGapsDoNotLengthenATurn(t *testing.T) {
 			}
 			time.Sleep(5 * time.Millisecond)
 		})
-		time.Sleep(turns * pollsPerTurn * defaultPollInterval)
+		time.Sleep(turns * fairness.PollsPerTurn * defaultPollInterval)
 		stop()
 		if n := pauses.Load(); n < turns-1 {
 			f.Errorf("the process paused %d times in %d turns", n, turns)
@@ -249,7 +250,7 @@ func TestGapsDoNotStarveADistantWaiter(t *testing.T) {
 			defer retaker{1, 10 * time.Millisecond, time.Hour}.start(f, func(time.Duration, error) { time.Sleep(gap) })()
 			time.Sleep(time.Second)
 			waiter := f.open(&distant{Store: f.store, delay: 50 * time.Millisecond})
-			lease, err := f.acquireWithin(waiter, 12*waiter.turnLength())
+			lease, err := f.acquireWithin(waiter, 12*waiter.fairness.TurnLength())
 			f.want(err, nil)
 			f.want(waiter.Release(f.Context(), lease), nil)
 		})
@@ -273,7 +274,7 @@ func TestRetakerYieldsToUnknownWaiter(t *testing.T) {
 				defer r.start(f, func(time.Duration, error) {})()
 				waiter := f.open(noNotices{&distant{Store: f.store, delay: time.Millisecond}})
 				// Rarely, a pause falls between two polls. So the limit spans two pauses.
-				limit := 2 * (waiter.turnLength() + r.hold)
+				limit := 2 * (waiter.fairness.TurnLength() + r.hold)
 				if r.goroutines > 1 && r.wait < time.Second { // its pauses are short, and a poll can miss them
 					limit *= 10
 				}

@@ -1,14 +1,12 @@
 package casbackend
 
 import (
-	"context"
 	"errors"
 	"fmt"
 	"sync"
 	"time"
 
 	"github.com/locker/locker/internal/backend"
-	"github.com/locker/locker/internal/backend/outage"
 )
 
 // This file checks a Store's results. It rejects only what no correct Store can return, even after a
@@ -26,26 +24,6 @@ var errStaleReads = backend.Unavailable(errors.New(
 // maxToken is the limit of [Record.Token]. Up to it, a float64 holds every integer.
 const maxToken = 1 << 53
 
-// get calls the store's Get, checks the result, and allows for a CoarseClock.
-func (b *Backend) get(ctx context.Context, key string) (Entry, error) {
-	sent := time.Now()
-	e, err := b.store.Get(ctx, key)
-	outage.Note(ctx, sent, err)
-	if err != nil {
-		return e, err
-	}
-	if err := verifyEntry(e); err != nil {
-		return e, err
-	}
-	if b.resolution == 0 { // the store claims an exact clock
-		suspect := b.clock.becameSuspect(e.Now)
-		if suspect {
-			b.opts.Logger.WarnContext(ctx, "the store's clock seems to count whole seconds, so locks can expire early", "backend", b.opts.Name)
-		}
-	}
-	return b.withAllowance(e), nil
-}
-
 func verifyEntry(e Entry) error {
 	hasVersion := e.Version != ""
 	hasLease := e.ID != "" || e.TTL != 0
@@ -58,24 +36,6 @@ func verifyEntry(e Entry) error {
 		return violation("Get returned a negative TTL or a token above 2^53")
 	}
 	return nil
-}
-
-// withAllowance moves Written to the latest time at which the write can have happened, so that a
-// CoarseClock never makes a record look older than it is.
-func (b *Backend) withAllowance(e Entry) Entry {
-	e.Written = e.Written.Add(b.allowance)
-	return e
-}
-
-// put calls the store's Put and checks the result.
-func (b *Backend) put(ctx context.Context, key string, old Version, rec Record) (Version, error) {
-	b.wakeCollector()
-	version, err := b.store.Put(ctx, key, old, rec)
-	isNew := version != "" && version != old
-	if err == nil && !isNew {
-		err = violation("Put returned an empty or unchanged version")
-	}
-	return version, err
 }
 
 func verifyPage(page, previous []Entry, cursor, next string) error {

@@ -52,7 +52,10 @@ var importRules = map[string][]string{
 
 	"pgbackend": {".", "internal/clock", "internal/backend/", "github.com/jackc/pgx/v5"},
 
-	"casbackend": {".", "internal/backend", "internal/backend/outage", "internal/backlog", "internal/polling"},
+	"casbackend": {".", "internal/backend", "internal/backend/outage", "internal/polling"},
+
+	// It must not be able to write a lock's record.
+	"casbackend/internal/fairness": {".", "casbackend/internal/recent", "internal/backlog"},
 
 	"kubebackend": {".", "internal/clock", "internal/backend/", "casbackend"},
 

@@ -1,20 +1,22 @@
-package casbackend
+// Package recent has a map whose entries expire without a goroutine or a timer.
+package recent
 
 import (
 	"sync"
 	"time"
 )
 
-// recent remembers a value for each key, for one to two lifetimes after it was put.
-type recent[T any] struct {
-	lifetime time.Duration
+// Map remembers a value for each key, for one to two lifetimes after it was put.
+type Map[T any] struct {
+	Lifetime time.Duration
 
 	mu                sync.Mutex
 	current, previous map[string]T
 	started           time.Time // when current was empty
 }
 
-func (r *recent[T]) get(key string) (value T, ok bool) {
+// Get returns the key's value, if it is still remembered.
+func (r *Map[T]) Get(key string) (value T, ok bool) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	r.expire()
@@ -25,7 +27,8 @@ func (r *recent[T]) get(key string) (value T, ok bool) {
 	return value, ok
 }
 
-func (r *recent[T]) put(key string, value T) {
+// Put sets the key's value.
+func (r *Map[T]) Put(key string, value T) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	r.expire()
@@ -35,22 +38,23 @@ func (r *recent[T]) put(key string, value T) {
 	r.current[key] = value
 }
 
-func (r *recent[T]) forget(key string) {
+// Forget removes the key.
+func (r *Map[T]) Forget(key string) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	delete(r.current, key)
 	delete(r.previous, key)
 }
 
-func (r *recent[T]) expire() {
+func (r *Map[T]) expire() {
 	switch age := time.Since(r.started); {
-	case age >= 2*r.lifetime:
+	case age >= 2*r.Lifetime:
 		r.previous = nil
 		r.current = nil
 		r.started = time.Now()
-	case age >= r.lifetime:
+	case age >= r.Lifetime:
 		r.previous = r.current
 		r.current = nil
-		r.started = r.started.Add(r.lifetime)
+		r.started = r.started.Add(r.Lifetime)
 	}
 }

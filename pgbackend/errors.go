@@ -10,6 +10,7 @@ import (
 	"github.com/locker/locker"
 	"github.com/locker/locker/internal/backend"
 	"github.com/locker/locker/internal/backend/pgerr"
+	"github.com/locker/locker/internal/backend/sqlerr"
 	"github.com/locker/locker/pgbackend/internal/session"
 	"github.com/locker/locker/pgbackend/internal/wire"
 )
@@ -57,7 +58,7 @@ func markOutage(err error) error {
 func unavailable(err error) bool {
 	kind := pgerr.Classify(err)
 	switch {
-	case kind == pgerr.PreparedStatement, kind == pgerr.RolledBack: // the latter is the caller's transaction
+	case kind == sqlerr.PreparedStatement, kind == sqlerr.RolledBack: // the latter is the caller's transaction
 		return false
 	case kind.Outage(), errors.Is(err, wire.ErrEnded), errors.Is(err, session.ErrNoReply):
 		return true

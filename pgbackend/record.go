@@ -13,6 +13,7 @@ import (
 	"github.com/locker/locker/internal/backend"
 	"github.com/locker/locker/internal/backend/pgerr"
 	"github.com/locker/locker/internal/backend/pgpublication"
+	"github.com/locker/locker/internal/backend/sqlerr"
 	"github.com/locker/locker/pgbackend/internal/wire"
 )
 
@@ -157,7 +158,7 @@ func (b *Backend) grantRecords() string {
 	return "GRANT SELECT, INSERT, UPDATE, DELETE ON " + b.records.Table + " TO <role>"
 }
 
-func missingTable(err error) bool { return pgerr.Classify(err) == pgerr.MissingTable }
+func missingTable(err error) bool { return pgerr.Classify(err) == sqlerr.MissingTable }
 
 func scanRecord(key string, row wire.Row) (locker.Record, error) {
 	var token, seq int64

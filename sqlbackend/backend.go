@@ -12,8 +12,8 @@ import (
 	"github.com/locker/locker"
 	"github.com/locker/locker/casbackend"
 	"github.com/locker/locker/internal/backend"
-	"github.com/locker/locker/internal/backend/pgerr"
 	"github.com/locker/locker/internal/backend/pgpublication"
+	"github.com/locker/locker/internal/backend/sqlerr"
 )
 
 // openTimeout limits the statements that check the server and create the table.
@@ -143,7 +143,7 @@ func (s *store) setUp(ctx context.Context) (settings, error) {
 	}
 	s.warnOfLowDefault(ctx, server)
 	_, err = s.Get(ctx, floorKey)
-	missing := classify(err) == pgerr.MissingTable
+	missing := classify(err) == sqlerr.MissingTable
 	if !missing || !s.mayCreate {
 		return server, err
 	}

@@ -21,7 +21,7 @@ const staleReads = "connections to different nodes can miss each other's writes,
 
 // reviewCluster returns a finding if the server is one of several that accept writes.
 func (s *store) reviewCluster(ctx context.Context) ([]locker.Finding, error) {
-	if s.sql.numbered {
+	if s.sql.postgres {
 		return nil, nil
 	}
 	rows, err := run(ctx, s.pool, collecting, func(c session) ([][]string, error) { return c.texts(clusterSettings) })

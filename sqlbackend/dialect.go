@@ -32,7 +32,7 @@ func Schema(dialect Dialect, table string) (string, error) {
 type syntax struct {
 	defaultTable string
 	quote        string // encloses an identifier
-	numbered     bool   // arguments are written $1, $2, ...; true only for PostgreSQL
+	postgres     bool   // the dialect is Postgres, whose arguments are written $1, $2, ...
 	now          string // the start of the statement, in microseconds since 1970
 	empty        string // the empty string, which MariaDB's sql_mode can turn into NULL
 	byKey        string // makes an UPDATE lock only the rows that it names
@@ -49,7 +49,7 @@ type syntax struct {
 var postgresSyntax = syntax{
 	defaultTable: "public.locker_leases",
 	quote:        `"`,
-	numbered:     true,
+	postgres:     true,
 	now:          `(extract(epoch FROM statement_timestamp()) * 1000000)::bigint`,
 	empty:        `''`,
 	create: `CREATE TABLE IF NOT EXISTS {table} (
@@ -198,7 +198,7 @@ func (s *statements) delete(n int) string {
 // expand turns a template into a statement. {text} is an argument that may be empty.
 func (s *statements) expand(template string) string {
 	optional := "COALESCE(?, " + s.empty + ")"
-	if s.numbered {
+	if s.postgres {
 		optional = "?"
 	}
 	text := strings.NewReplacer(
@@ -213,7 +213,7 @@ func (s *statements) expand(template string) string {
 		"{state}", s.state,
 		"{mayWrite}", s.mayWrite,
 	).Replace(template)
-	if !s.numbered {
+	if !s.postgres {
 		return text
 	}
 	parts := strings.Split(text, "?")

@@ -8,71 +8,72 @@ import (
 
 	"github.com/locker/locker/internal/backend"
 	"github.com/locker/locker/internal/backend/pgerr"
+	"github.com/locker/locker/internal/backend/sqlerr"
 )
 
 // mysqlKinds sorts the error numbers of MySQL and MariaDB into the same kinds as PostgreSQL's errors.
 // The names are those that the servers' perror program prints.
-var mysqlKinds = map[string]pgerr.Kind{
-	"1020": pgerr.RolledBack, // ER_CHECKREAD
-	"1213": pgerr.RolledBack, // ER_LOCK_DEADLOCK
-	"1412": pgerr.RolledBack, // ER_TABLE_DEF_CHANGED
-	"1615": pgerr.RolledBack, // ER_NEED_REPREPARE
-	"3101": pgerr.RolledBack, // ER_TRANSACTION_ROLLBACK_DURING_COMMIT
+var mysqlKinds = map[string]sqlerr.Kind{
+	"1020": sqlerr.RolledBack, // ER_CHECKREAD
+	"1213": sqlerr.RolledBack, // ER_LOCK_DEADLOCK
+	"1412": sqlerr.RolledBack, // ER_TABLE_DEF_CHANGED
+	"1615": sqlerr.RolledBack, // ER_NEED_REPREPARE
+	"3101": sqlerr.RolledBack, // ER_TRANSACTION_ROLLBACK_DURING_COMMIT
 
-	"1040": pgerr.Busy, // ER_CON_COUNT_ERROR
-	"1114": pgerr.Busy, // ER_RECORD_FILE_FULL
-	"1135": pgerr.Busy, // ER_CANT_CREATE_THREAD
-	"1203": pgerr.Busy, // ER_TOO_MANY_USER_CONNECTIONS
-	"1205": pgerr.Busy, // ER_LOCK_WAIT_TIMEOUT
-	"1206": pgerr.Busy, // ER_LOCK_TABLE_FULL
-	"1226": pgerr.Busy, // ER_USER_LIMIT_REACHED
-	"1461": pgerr.Busy, // ER_MAX_PREPARED_STMT_COUNT_REACHED
-	"1637": pgerr.Busy, // ER_TOO_MANY_CONCURRENT_TRXS
+	"1040": sqlerr.Busy, // ER_CON_COUNT_ERROR
+	"1114": sqlerr.Busy, // ER_RECORD_FILE_FULL
+	"1135": sqlerr.Busy, // ER_CANT_CREATE_THREAD
+	"1203": sqlerr.Busy, // ER_TOO_MANY_USER_CONNECTIONS
+	"1205": sqlerr.Busy, // ER_LOCK_WAIT_TIMEOUT
+	"1206": sqlerr.Busy, // ER_LOCK_TABLE_FULL
+	"1226": sqlerr.Busy, // ER_USER_LIMIT_REACHED
+	"1461": sqlerr.Busy, // ER_MAX_PREPARED_STMT_COUNT_REACHED
+	"1637": sqlerr.Busy, // ER_TOO_MANY_CONCURRENT_TRXS
 
-	"1036": pgerr.ReadOnly, // ER_OPEN_AS_READONLY
-	"1047": pgerr.ReadOnly, // ER_UNKNOWN_COM_ERROR, from a Galera node without a quorum
-	"1290": pgerr.ReadOnly, // ER_OPTION_PREVENTS_STATEMENT
-	"1792": pgerr.ReadOnly, // ER_CANT_EXECUTE_IN_READ_ONLY_TRANSACTION
-	"1836": pgerr.ReadOnly, // ER_READ_ONLY_MODE
-	"1874": pgerr.ReadOnly, // ER_INNODB_READ_ONLY
-	"3032": pgerr.ReadOnly, // ER_SERVER_OFFLINE_MODE
+	"1036": sqlerr.ReadOnly, // ER_OPEN_AS_READONLY
+	"1047": sqlerr.ReadOnly, // ER_UNKNOWN_COM_ERROR, from a Galera node without a quorum
+	"1290": sqlerr.ReadOnly, // ER_OPTION_PREVENTS_STATEMENT
+	"1792": sqlerr.ReadOnly, // ER_CANT_EXECUTE_IN_READ_ONLY_TRANSACTION
+	"1836": sqlerr.ReadOnly, // ER_READ_ONLY_MODE
+	"1874": sqlerr.ReadOnly, // ER_INNODB_READ_ONLY
+	"3032": sqlerr.ReadOnly, // ER_SERVER_OFFLINE_MODE
 
-	"1021": pgerr.Interrupted, // ER_DISK_FULL
-	"1037": pgerr.Interrupted, // ER_OUTOFMEMORY
-	"1041": pgerr.Interrupted, // ER_OUT_OF_RESOURCES
-	"1180": pgerr.Interrupted, // ER_ERROR_DURING_COMMIT
-	"1317": pgerr.Interrupted, // ER_QUERY_INTERRUPTED
-	"1969": pgerr.Interrupted, // ER_STATEMENT_TIMEOUT
-	"3024": pgerr.Interrupted, // ER_QUERY_TIMEOUT
-	"3100": pgerr.Interrupted, // ER_RUN_HOOK_ERROR
+	"1021": sqlerr.Interrupted, // ER_DISK_FULL
+	"1037": sqlerr.Interrupted, // ER_OUTOFMEMORY
+	"1041": sqlerr.Interrupted, // ER_OUT_OF_RESOURCES
+	"1180": sqlerr.Interrupted, // ER_ERROR_DURING_COMMIT
+	"1317": sqlerr.Interrupted, // ER_QUERY_INTERRUPTED
+	"1969": sqlerr.Interrupted, // ER_STATEMENT_TIMEOUT
+	"3024": sqlerr.Interrupted, // ER_QUERY_TIMEOUT
+	"3100": sqlerr.Interrupted, // ER_RUN_HOOK_ERROR
 
-	"1053": pgerr.Disconnected, // ER_SERVER_SHUTDOWN
-	"1152": pgerr.Disconnected, // ER_ABORTING_CONNECTION
-	"1158": pgerr.Disconnected, // ER_NET_READ_ERROR
-	"1159": pgerr.Disconnected, // ER_NET_READ_INTERRUPTED
-	"1160": pgerr.Disconnected, // ER_NET_ERROR_ON_WRITE
-	"1161": pgerr.Disconnected, // ER_NET_WRITE_INTERRUPTED
-	"1927": pgerr.Disconnected, // ER_CONNECTION_KILLED
-	"3169": pgerr.Disconnected, // ER_SESSION_WAS_KILLED
-	"4031": pgerr.Disconnected, // ER_CLIENT_INTERACTION_TIMEOUT
+	"1053": sqlerr.Disconnected, // ER_SERVER_SHUTDOWN
+	"1152": sqlerr.Disconnected, // ER_ABORTING_CONNECTION
+	"1158": sqlerr.Disconnected, // ER_NET_READ_ERROR
+	"1159": sqlerr.Disconnected, // ER_NET_READ_INTERRUPTED
+	"1160": sqlerr.Disconnected, // ER_NET_ERROR_ON_WRITE
+	"1161": sqlerr.Disconnected, // ER_NET_WRITE_INTERRUPTED
+	"1927": sqlerr.Disconnected, // ER_CONNECTION_KILLED
+	"3169": sqlerr.Disconnected, // ER_SESSION_WAS_KILLED
+	"4031": sqlerr.Disconnected, // ER_CLIENT_INTERACTION_TIMEOUT
 
 	// MySQL Router and ProxySQL pass on these client errors while they have no primary.
-	"2002": pgerr.Disconnected, // CR_CONNECTION_ERROR
-	"2003": pgerr.Disconnected, // CR_CONN_HOST_ERROR
-	"2006": pgerr.Disconnected, // CR_SERVER_GONE_ERROR
-	"2013": pgerr.Disconnected, // CR_SERVER_LOST
+	"2002": sqlerr.Disconnected, // CR_CONNECTION_ERROR
+	"2003": sqlerr.Disconnected, // CR_CONN_HOST_ERROR
+	"2006": sqlerr.Disconnected, // CR_SERVER_GONE_ERROR
+	"2013": sqlerr.Disconnected, // CR_SERVER_LOST
 
 	// From "ProxySQL Error Codes" in its manual, and PROXYSQL_MYSQL_ERR in its source.
-	"9001": pgerr.Interrupted, // ER_PROXYSQL_MAX_CONN_TIMEOUT
-	"9002": pgerr.Interrupted, // ER_PROXYSQL_MAX_CONN_FAILURES
-	"9004": pgerr.Interrupted, // ER_PROXYSQL_OFFLINE_SRV
-	"9005": pgerr.Interrupted, // ER_PROXYSQL_LAGGING_SRV
+	"9001": sqlerr.Interrupted, // ER_PROXYSQL_MAX_CONN_TIMEOUT
+	"9002": sqlerr.Interrupted, // ER_PROXYSQL_MAX_CONN_FAILURES
+	"9004": sqlerr.Interrupted, // ER_PROXYSQL_OFFLINE_SRV
+	"9005": sqlerr.Interrupted, // ER_PROXYSQL_LAGGING_SRV
 
 	// From "Troubleshooting for RDS Proxy" in the Amazon RDS User Guide.
-	"9501": pgerr.Interrupted, // "Timed-out waiting to acquire database connection"
+	"9501": sqlerr.Interrupted, // "Timed-out waiting to acquire database connection"
 
-	"1146": pgerr.MissingTable, // ER_NO_SUCH_TABLE
-	"1142": pgerr.Denied,       // ER_TABLEACCESS_DENIED_ERROR
+	"1146": sqlerr.MissingTable, // ER_NO_SUCH_TABLE
+	"1142": sqlerr.Denied,       // ER_TABLEACCESS_DENIED_ERROR
 }
 
 // go-sql-driver/mysql's errors have no method for their number, and this package must not import a driver.
@@ -117,16 +118,16 @@ func isLockTimeout(err error) bool {
 }
 
 // classify returns the kind of an error from either database.
-func classify(err error) pgerr.Kind {
+func classify(err error) sqlerr.Kind {
 	switch {
 	case err == nil:
-		return pgerr.Other
+		return sqlerr.Other
 	case errors.Is(err, errReadOnly):
-		return pgerr.ReadOnly
+		return sqlerr.ReadOnly
 	case errors.Is(err, errDead), strings.HasSuffix(err.Error(), "invalid connection"):
-		return pgerr.Disconnected
+		return sqlerr.Disconnected
 	case mysqlNumber(err) != "" && maxScaleOutage.MatchString(err.Error()):
-		return pgerr.Busy
+		return sqlerr.Busy
 	case mysqlNumber(err) != "":
 		return mysqlKinds[mysqlNumber(err)]
 	}
@@ -136,12 +137,12 @@ func classify(err error) pgerr.Kind {
 // explain adds the remedy to an error in the set-up of a table.
 func explain(err error, table, create string) error {
 	switch classify(err) {
-	case pgerr.MissingTable, pgerr.Denied:
+	case sqlerr.MissingTable, sqlerr.Denied:
 		return backend.Setup(fmt.Errorf("%w; have an administrator run: %s; GRANT SELECT, INSERT, UPDATE, DELETE ON %s TO <user>",
 			err, oneLine(create), table))
-	case pgerr.RowSecurity:
+	case sqlerr.RowSecurity:
 		return backend.Permanent(fmt.Errorf("%w; %s", err, rowSecurityAdvice(table)))
-	case pgerr.PreparedStatement:
+	case sqlerr.PreparedStatement:
 		return fmt.Errorf("%w; behind a transaction pooler, open the database with default_query_exec_mode=exec", err)
 	default:
 		return err

@@ -11,6 +11,7 @@ import (
 	"github.com/locker/locker/casbackend"
 	"github.com/locker/locker/internal/backend"
 	"github.com/locker/locker/internal/backend/pgerr"
+	"github.com/locker/locker/internal/backend/sqlerr"
 )
 
 // postgresGrant returns the template of a statement that does the work of Get and Put for each of the
@@ -160,7 +161,7 @@ func (s *store) sendGrant(c session, requests []backend.Grant, stamp int64, stat
 
 // endedByServer reports whether err shows that the statement is no longer in flight.
 func endedByServer(err error) bool {
-	return pgerr.Code(err) != "" && classify(err) != pgerr.Disconnected
+	return pgerr.Code(err) != "" && classify(err) != sqlerr.Disconnected
 }
 
 // scanGrant reads one row of the result of a statement that writes version.

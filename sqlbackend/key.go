@@ -28,7 +28,7 @@ func (s *store) findLeasesKey(ctx context.Context) error {
 
 // checkRecordsKey checks the key of the table of records once. PostgreSQL's claim checks it itself.
 func (s *store) checkRecordsKey(ctx context.Context) error {
-	if s.sql.numbered || s.recordsChecked.Load() {
+	if s.sql.postgres || s.recordsChecked.Load() {
 		return nil
 	}
 	_, err := s.uniqueKey(ctx, s.records.table, "scope", "lock_key")
@@ -50,7 +50,7 @@ func (s *store) uniqueKey(ctx context.Context, table string, columns ...string) 
 	list := strings.Join(columns, ", ")
 	missing := fmt.Errorf("table %s %w on (%s), so it cannot keep processes apart: "+
 		"stop its users, delete duplicate rows, and run: ALTER TABLE %[1]s ADD PRIMARY KEY (%[3]s)", table, errNoKey, list)
-	if s.sql.numbered {
+	if s.sql.postgres {
 		if s.postgresSays(ctx, postgresLacksKey, table, list) {
 			return "", missing
 		}

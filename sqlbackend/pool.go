@@ -12,7 +12,7 @@ import (
 
 	"github.com/locker/locker"
 	"github.com/locker/locker/internal/backend"
-	"github.com/locker/locker/internal/backend/pgerr"
+	"github.com/locker/locker/internal/backend/sqlerr"
 )
 
 // pool runs statements on a *sql.DB, and limits how many of them the server has at once.
@@ -201,7 +201,7 @@ func run[T any](ctx context.Context, p *pool, priority priority, send func(sessi
 		}
 		switch {
 		case !sent, ctx.Err() != nil: // there was no connection, or the caller has left
-		case kind == pgerr.RolledBack && rollbacksLeft > 0:
+		case kind == sqlerr.RolledBack && rollbacksLeft > 0:
 			rollbacksLeft--
 			if isSerializationFailure(err) {
 				setLevel = p.maySetLevel.Load()
@@ -339,7 +339,7 @@ func (p *pool) release(conn *sql.Conn, err error) {
 // spoilsConnection reports whether another connection might not have had err.
 func spoilsConnection(err error) bool {
 	kind := classify(err)
-	return kind == pgerr.Disconnected || kind == pgerr.ReadOnly || isUnfit(err)
+	return kind == sqlerr.Disconnected || kind == sqlerr.ReadOnly || isUnfit(err)
 }
 
 // dropIdle makes later statements use new connections, unless the pool is the application's.

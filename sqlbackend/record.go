@@ -9,8 +9,8 @@ import (
 
 	"github.com/locker/locker"
 	"github.com/locker/locker/internal/backend"
-	"github.com/locker/locker/internal/backend/pgerr"
 	"github.com/locker/locker/internal/backend/pgrecord"
+	"github.com/locker/locker/internal/backend/sqlerr"
 )
 
 var (
@@ -49,7 +49,7 @@ func (s *statements) recordStatements() recordSQL {
 	const maxName = 63 // on PostgreSQL
 	stem := s.name[:min(len(s.name), maxName-len(suffix))]
 	r := recordSQL{table: s.qualify(stem + suffix)}
-	if s.numbered {
+	if s.postgres {
 		r.Statements = pgrecord.New(r.table)
 		r.Claim += ", CASE WHEN " + s.mayWrite + " THEN 0 END"
 	} else {
@@ -90,7 +90,7 @@ func (s *store) writeArgs(rec locker.Record) []any {
 	key := []byte(rec.Key)
 	token := int64(rec.Token)
 	seq := int64(rec.Seq)
-	if s.sql.numbered {
+	if s.sql.postgres {
 		return []any{s.sql.name, key, token, seq, rec.Value}
 	}
 	return []any{rand.Text(), seq, rec.Value, s.sql.name, key, token, seq}
@@ -112,7 +112,7 @@ func (s *store) ClaimRecord(ctx context.Context, key string, token uint64) (lock
 		return locker.Record{}, err
 	}
 	claim := func(c session) (locker.Record, error) {
-		if s.sql.numbered {
+		if s.sql.postgres {
 			return c.record(key, s.records.Claim, s.sql.name, []byte(key), int64(token))
 		}
 		if _, err := c.exec(s.records.Claim, s.sql.name, []byte(key), int64(token), int64(token), int64(token)); err != nil {
@@ -125,7 +125,7 @@ func (s *store) ClaimRecord(ctx context.Context, key string, token uint64) (lock
 		return rec, err
 	}
 	rec, err := trusted(ctx, s, recording, claim)
-	if classify(err) == pgerr.MissingTable && s.mayCreate {
+	if classify(err) == sqlerr.MissingTable && s.mayCreate {
 		createErr := s.createTable(ctx, s.records.table, s.records.Create)
 		rec, err = trusted(ctx, s, recording, claim)
 		if err != nil && createErr != nil {
@@ -165,7 +165,7 @@ func (s *store) changeRecord(ctx context.Context, noMatch error, statement strin
 		return rows, err
 	})
 	noRow := err == nil && rows == 0
-	if noRow || classify(err) == pgerr.MissingTable {
+	if noRow || classify(err) == sqlerr.MissingTable {
 		return noMatch
 	}
 	return explain(err, s.records.table, s.records.Create)
@@ -175,7 +175,7 @@ func (s *store) ReadRecord(ctx context.Context, key string) (locker.Record, erro
 	rec, err := trusted(ctx, s, reading, func(c session) (locker.Record, error) {
 		return c.record(key, s.records.Read, s.sql.name, []byte(key))
 	})
-	if classify(err) == pgerr.MissingTable {
+	if classify(err) == sqlerr.MissingTable {
 		return locker.Record{Key: key}, nil
 	}
 	return rec, explain(err, s.records.table, s.records.Create)

@@ -69,7 +69,7 @@ func (s *statements) renew(version casbackend.Version, entries []casbackend.Entr
 
 // rowsOf returns the condition that selects the rows that still have the entries' leases, and its arguments.
 func (s *statements) rowsOf(entries []casbackend.Entry) (string, []any) {
-	if s.numbered {
+	if s.postgres {
 		return inArrays, []any{
 			byteaArray(entries, func(e casbackend.Entry) string { return e.Key }),
 			textArray(entries, func(e casbackend.Entry) string { return e.ID }),

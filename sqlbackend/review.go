@@ -7,8 +7,8 @@ import (
 
 	"github.com/locker/locker"
 	"github.com/locker/locker/internal/backend"
-	"github.com/locker/locker/internal/backend/pgerr"
 	"github.com/locker/locker/internal/backend/pgpublication"
+	"github.com/locker/locker/internal/backend/sqlerr"
 )
 
 // Review implements [locker.Reviewer].
@@ -43,7 +43,7 @@ func (s *store) review(ctx context.Context) ([]locker.Finding, error) {
 		"UPDATE {table} SET token = 0 WHERE lock_key = {empty} AND token < 0 {limit}",
 		"DELETE FROM {table} WHERE lock_key = {empty} AND token < 0 {limit}",
 	} {
-		if err := s.exec(ctx, collecting, s.sql.expand(probe)); classify(err) == pgerr.Denied {
+		if err := s.exec(ctx, collecting, s.sql.expand(probe)); classify(err) == sqlerr.Denied {
 			permissions.Severity = locker.SeverityWarning
 			permissions.Message = err.Error()
 		} else if err != nil {
@@ -88,7 +88,7 @@ func (s *store) review(ctx context.Context) ([]locker.Finding, error) {
 
 // freeConns returns how many more connections the server would accept.
 func (s *store) freeConns(c session) (free int, err error) {
-	if s.sql.numbered {
+	if s.sql.postgres {
 		err = c.query(func(rows *sql.Rows) error { return rows.Scan(&free) }, backend.PostgresFreeConns)
 		return free, err
 	}
@@ -107,7 +107,7 @@ func (s *store) freeConns(c session) (free int, err error) {
 // postgresSays reports whether the server is PostgreSQL and the query returns true. A compatible
 // server may lack what the query needs, so an error counts as false.
 func (s *store) postgresSays(ctx context.Context, query string, args ...any) bool {
-	if !s.sql.numbered {
+	if !s.sql.postgres {
 		return false
 	}
 	rows, err := run(ctx, s.pool, collecting, func(c session) ([][]string, error) { return c.texts(query, args...) })

@@ -9,7 +9,7 @@ import (
 
 	"github.com/locker/locker"
 	"github.com/locker/locker/internal/backend"
-	"github.com/locker/locker/internal/backend/pgerr"
+	"github.com/locker/locker/internal/backend/sqlerr"
 	"github.com/locker/locker/internal/pace"
 )
 
@@ -76,7 +76,7 @@ func (p *pool) blame(err error) error {
 	if p.owned || !backend.MayLackConnection(err) {
 		return err
 	}
-	namesCause := classify(err) != pgerr.Other
+	namesCause := classify(err) != sqlerr.Other
 	if namesCause || len(p.late()) > 0 {
 		return err
 	}

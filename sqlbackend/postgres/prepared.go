@@ -12,6 +12,7 @@ import (
 
 	"github.com/locker/locker/internal/backend"
 	"github.com/locker/locker/internal/backend/pgerr"
+	"github.com/locker/locker/internal/backend/sqlerr"
 )
 
 // preparingConn is a connection to the server itself. It prepares the statements that take and release
@@ -88,7 +89,7 @@ func (c *preparingConn) sendPrepared(ctx context.Context, query string, args []d
 		return c.stopPreparing()
 	}
 	r, err := c.sendAfter(ctx, c.names[useIndex], c.names[query], args)
-	sessionChanged := pgerr.Classify(err) == pgerr.PreparedStatement
+	sessionChanged := pgerr.Classify(err) == sqlerr.PreparedStatement
 	columnChanged := pgerr.Code(err) == "0A000" // cached plan must not change result type
 	if sessionChanged || columnChanged {
 		return c.stopPreparing()

@@ -1,6 +1,10 @@
 package pgerr
 
-import "regexp"
+import (
+	"regexp"
+
+	"github.com/locker/locker/internal/backend/sqlerr"
+)
 
 // The SQLSTATEs that proxies give to outages and to mistakes alike, such as a bad password.
 const (
@@ -40,49 +44,49 @@ func serverCode(err serverError) string {
 // Busy only if the proxy cannot have forwarded the statement. The first match counts.
 var proxyOutages = []struct {
 	code    string
-	kind    Kind
+	kind    sqlerr.Kind
 	message *regexp.Regexp
 }{
 	// PgBouncer: the messages in release 1.18, and the limits in src/client.c of later ones.
-	{protocolViolation, Busy, regexp.MustCompile(`no more connections|client connections exceeded`)},
-	{protocolViolation, Busy, regexp.MustCompile(`cannot connect|server login|server DNS lookup failed`)},
-	{protocolViolation, Busy, regexp.MustCompile(`query_wait_timeout|client_login_timeout|database ".*" is disabled`)},
-	{protocolViolation, Disconnected, regexp.MustCompile(`server conn|shutting down|_timeout\b|query timeout`)},
-	{protocolViolation, Disconnected, regexp.MustCompile(`database (removed|configuration changed)`)},
+	{protocolViolation, sqlerr.Busy, regexp.MustCompile(`no more connections|client connections exceeded`)},
+	{protocolViolation, sqlerr.Busy, regexp.MustCompile(`cannot connect|server login|server DNS lookup failed`)},
+	{protocolViolation, sqlerr.Busy, regexp.MustCompile(`query_wait_timeout|client_login_timeout|database ".*" is disabled`)},
+	{protocolViolation, sqlerr.Disconnected, regexp.MustCompile(`server conn|shutting down|_timeout\b|query timeout`)},
+	{protocolViolation, sqlerr.Disconnected, regexp.MustCompile(`database (removed|configuration changed)`)},
 
 	// Pgpool-II: the messages in release 4.3. It is "unable to read message kind" if only some of its
 	// servers accept a login, as while one restarts.
-	{internalError, Disconnected, regexp.MustCompile(`failed to create a backend (\d+ )?connection|all backends are down`)},
-	{internalError, Disconnected, regexp.MustCompile(`unable to (read|write|flush) data (from|to) (DB node|backend)`)},
-	{internalError, Disconnected, regexp.MustCompile(`unable to read (message kind|from backend)|failed to read kind from backend`)},
-	{internalError, Disconnected, regexp.MustCompile(`unable to forward message to frontend`)},
+	{internalError, sqlerr.Disconnected, regexp.MustCompile(`failed to create a backend (\d+ )?connection|all backends are down`)},
+	{internalError, sqlerr.Disconnected, regexp.MustCompile(`unable to (read|write|flush) data (from|to) (DB node|backend)`)},
+	{internalError, sqlerr.Disconnected, regexp.MustCompile(`unable to read (message kind|from backend)|failed to read kind from backend`)},
+	{internalError, sqlerr.Disconnected, regexp.MustCompile(`unable to forward message to frontend`)},
 
 	// Supavisor: client_handler/error.ex, circuit_breaker.ex and errors/ in lib/supavisor. Later
 	// releases start a message with a code in parentheses.
-	{internalError, Busy, regexp.MustCompile(`(?i)\(EMAXCONN|max (clients|client connections|pools count) reached`)},
-	{internalError, Busy, regexp.MustCompile(`\(ECHECKOUT(TIMEOUT|RETRIES)\)|(?i:unable to check out|failed to subscribe to tenant)`)},
-	{internalError, Busy, regexp.MustCompile(`(?i)failed to retrieve database credentials|too many failed attempts to connect`)},
-	{internalError, Busy, regexp.MustCompile(`auth_query (connection failed|secret check timed out)|connection to database not available`)},
-	{internalError, Disconnected, regexp.MustCompile(`(?i)\(EDBHANDLEREXITED\)|DbHandler exited|connection to database closed`)},
-	{internalError, Disconnected, regexp.MustCompile(`Internal error \(\w+\): :closed`)},
+	{internalError, sqlerr.Busy, regexp.MustCompile(`(?i)\(EMAXCONN|max (clients|client connections|pools count) reached`)},
+	{internalError, sqlerr.Busy, regexp.MustCompile(`\(ECHECKOUT(TIMEOUT|RETRIES)\)|(?i:unable to check out|failed to subscribe to tenant)`)},
+	{internalError, sqlerr.Busy, regexp.MustCompile(`(?i)failed to retrieve database credentials|too many failed attempts to connect`)},
+	{internalError, sqlerr.Busy, regexp.MustCompile(`auth_query (connection failed|secret check timed out)|connection to database not available`)},
+	{internalError, sqlerr.Disconnected, regexp.MustCompile(`(?i)\(EDBHANDLEREXITED\)|DbHandler exited|connection to database closed`)},
+	{internalError, sqlerr.Disconnected, regexp.MustCompile(`Internal error \(\w+\): :closed`)},
 
 	// MaxScale: PgClientConnection, when its router cannot start a session.
-	{internalError, Busy, regexp.MustCompile(`Session creation failed`)},
+	{internalError, sqlerr.Busy, regexp.MustCompile(`Session creation failed`)},
 
 	// RDS Proxy: "Troubleshooting for RDS Proxy" in the Amazon RDS User Guide, which gives no SQLSTATEs.
-	{anyCode, Busy, regexp.MustCompile(`Timed-out waiting to acquire database connection|too many competing requests`)},
-	{anyCode, Busy, regexp.MustCompile(`(client connections to the|Rate of connection to) proxy exceeded`)},
-	{anyCode, Busy, regexp.MustCompile(`Request returned an error: the database system is`)},
+	{anyCode, sqlerr.Busy, regexp.MustCompile(`Timed-out waiting to acquire database connection|too many competing requests`)},
+	{anyCode, sqlerr.Busy, regexp.MustCompile(`(client connections to the|Rate of connection to) proxy exceeded`)},
+	{anyCode, sqlerr.Busy, regexp.MustCompile(`Request returned an error: the database system is`)},
 }
 
 // proxyKind returns the kind of an error whose SQLSTATE does not tell. It returns Other unless a
 // proxy is known to report an outage in that way.
-func proxyKind(err serverError) Kind {
+func proxyKind(err serverError) sqlerr.Kind {
 	for _, outage := range proxyOutages {
 		codeMatches := outage.code == anyCode || outage.code == err.SQLState()
 		if codeMatches && outage.message.MatchString(err.Error()) {
 			return outage.kind
 		}
 	}
-	return Other
+	return sqlerr.Other
 }

@@ -14,6 +14,7 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"github.com/locker/locker/internal/backend/pgerr"
+	"github.com/locker/locker/internal/backend/sqlerr"
 	"github.com/locker/locker/pgbackend/internal/query"
 	"github.com/locker/locker/pgbackend/internal/wire"
 )
@@ -109,7 +110,7 @@ func (d *Dialer) dial(ctx context.Context, t query.Timeout, notify func(string))
 func wasReset(err error) bool {
 	netErr, isNet := errors.AsType[net.Error](err)
 	timedOut := isNet && netErr.Timeout()
-	return pgerr.Network(err) == pgerr.Disconnected && !timedOut
+	return pgerr.Network(err) == sqlerr.Disconnected && !timedOut
 }
 
 // connect sends only startup parameters that poolers and proxies accept.

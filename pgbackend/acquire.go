@@ -10,12 +10,10 @@ import (
 	"github.com/locker/locker"
 	"github.com/locker/locker/internal/backend"
 	"github.com/locker/locker/internal/backend/outage"
-	"github.com/locker/locker/internal/backend/pgerr"
 	"github.com/locker/locker/internal/pace"
 	"github.com/locker/locker/pgbackend/internal/pool"
 	"github.com/locker/locker/pgbackend/internal/query"
 	"github.com/locker/locker/pgbackend/internal/session"
-	"github.com/locker/locker/pgbackend/internal/wire"
 )
 
 // request is one request ID, from Acquire until nothing of it is left on the server.
@@ -166,10 +164,8 @@ func (b *Backend) serve(ctx context.Context, r *request) {
 // obtain tries the key once, and then waits for it in rounds.
 func (b *Backend) obtain(ctx context.Context, r *request) error {
 	attempt := b.tryFirst
-	failures := 0         // since the server last gave a normal reply
-	healthy := time.Now() // when that was
+	budget := newRetries(r.Request, time.Now())
 	var stale pool.StaleSessions
-	quiet := silence{since: time.Now()} // the first attempt may use up the patience by itself
 	for {
 		began := time.Now()
 		err := attempt(ctx, r)
@@ -180,32 +176,25 @@ func (b *Backend) obtain(ctx context.Context, r *request) error {
 		b.mu.Lock()
 		r.err = err
 		b.mu.Unlock()
-		held := errors.Is(err, locker.ErrHeld)
-		if held { // the session works
+		if errors.Is(err, locker.ErrHeld) { // the session works
 			stale = pool.StaleSessions{}
 		}
 
-		mayBePaused := quiet.note(err) && !outage.Known(ctx)
-		sequenceLocked := pgerr.Code(err) == wire.LockNotAvailable
-		switch {
-		case held && !r.NoWait:
+		wasStale := func() bool { return stale.Repeat(b.pool, err) }
+		switch budget.next(err, time.Now(), outage.Known(ctx), wasStale) {
+		case stepWait:
 			attempt = b.wait
 			if r.Shared {
 				attempt = b.waitShared
 			}
-			failures = 0
-			healthy = time.Now()
-		case sequenceLocked && time.Since(healthy) < r.migrationPatience():
+		case stepPauseAndRepeat:
 			pace.Sleep(ctx, probeInterval)
-		case stale.Repeat(b.pool, err):
-			attempt = b.tryFirst
-		case mayBePaused:
+		case stepPauseAndTry:
 			pace.Sleep(ctx, probeInterval)
 			attempt = b.tryFirst
-		case failures < repeats(err):
+		case stepTry:
 			attempt = b.tryFirst
-			failures++
-		default:
+		case stepFail:
 			return err
 		}
 
@@ -231,24 +220,6 @@ func (b *Backend) noteAttempt(ctx context.Context, r *request, began time.Time, 
 	outage.Note(ctx, began, markOutage(err))
 }
 
-// silence is a run of attempts that have timed out.
-type silence struct{ since time.Time }
-
-// note records an attempt's error, and reports whether the server may only be paused.
-func (s *silence) note(err error) bool {
-	if !errors.Is(err, session.ErrNoReply) && !errors.Is(err, context.DeadlineExceeded) {
-		s.since = time.Time{}
-		return false
-	}
-	if s.since.IsZero() {
-		s.since = time.Now()
-	}
-	return time.Since(s.since) < outage.Pause
-}
-
-// migrationPatience is how long the request sits out a migration that has locked the token sequence.
-func (r *request) migrationPatience() time.Duration { return r.TTL / 10 }
-
 // awaitUndo waits up to outage.Pause for the latest attempt's grant to end, and reports whether it has.
 func (r *request) awaitUndo(ctx context.Context) bool {
 	if r.grant == nil {
@@ -256,22 +227,6 @@ func (r *request) awaitUndo(ctx context.Context) bool {
 	}
 	_ = awaitFor(ctx, r.grant.ended, outage.Pause) // the caller checks ctx
 	return isClosed(r.grant.ended)
-}
-
-// maxRepeats allows for several failures in a row: each session finds a new sequence by itself, and
-// the cancellation of a wait can arrive late and hit another statement.
-const maxRepeats = 5
-
-// repeats returns how often an attempt is repeated at once after err.
-func repeats(err error) int {
-	_, connecting := errors.AsType[pool.DialError](err)
-	switch {
-	case connecting, errors.Is(err, wire.ErrEnded):
-		return 0
-	case errors.Is(err, errTokenSource), pgerr.Code(err) == wire.QueryCanceled:
-		return maxRepeats
-	}
-	return 0
 }
 
 // settled reports whether nothing of the request is on the server. It requires b.mu.

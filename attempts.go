@@ -7,12 +7,33 @@ import (
 	"github.com/locker/locker/internal/pace"
 )
 
+// The timing of a release. T is the release timeout, 5 s by default. S is the stall timeout: 15 s, or T
+// after WithReleaseTimeout.
+//
+//	                          retries errors  waits for a silent server          see
+//	Release, and that of Do   for T           until the lock's deadline,         release.go
+//	                                          but at least T and at most S
+//	withdrawal of an acquire  for T           for S, but after T not past Close  withdraw.go
+//	cleanup of an ended lock  for T           for T                              cleanup.go
+//
+// Time in a cleanup queue counts, unless the lease has expired. An attempt may take T/3. After two have
+// timed out, it may take 2/3 of the TTL, up to 10 s, if that is longer. The pauses between attempts grow
+// from T/500 to T/8.
+//
+// Without WithReleaseTimeout, a Do whose context has ended stops waiting for its release 1 s after that
+// began, and the release goes on in the background; see chore.go.
 const (
 	// attemptsPerTimeout divides the release timeout, so that an attempt that hangs on a dead
 	// connection leaves time for two more.
 	attemptsPerTimeout = 3
 	// defaultStallTimeout outlasts any stall that a lock with the default TTL survives.
 	defaultStallTimeout = defaultTTL
+)
+
+// The pauses between a release's attempts, as divisors of the release timeout.
+const (
+	firstRetryDivisor = 500 // the first retry is prompt, because a stale connection is the usual cause
+	lastRetryDivisor  = 8   // later ones stay frequent enough to notice a recovery in time
 )
 
 // attempts times the attempts of one release or transfer. It gives a server that is silent more time

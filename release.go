@@ -10,12 +10,6 @@ import (
 	"github.com/locker/locker/internal/pace"
 )
 
-// The pauses between a release's attempts, as divisors of the release timeout.
-const (
-	firstRetryDivisor = 500 // the first retry is prompt, because a stale connection is the usual cause
-	lastRetryDivisor  = 8   // later ones stay frequent enough to notice a recovery in time
-)
-
 // releaseResult passes the result of a Lock's first Release or Detach to later calls.
 type releaseResult struct {
 	released chan struct{} // made by beginRelease, and closed when answer is set

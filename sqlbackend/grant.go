@@ -17,6 +17,7 @@ import (
 // postgresGrant returns the template of a statement that does the work of Get and Put for each of the
 // requests, in their order. It reads the rows and the floor in one snapshot, and writes a row only over
 // the version that it has read. $5 is the new version, and $6 is the stamp: see stamp.go.
+// testdata/grant.sql shows it as plain SQL.
 // Each OFFSET 0 keeps the planner from merging a subquery, so that the floor and the time are read once,
 // and each row is found by its key.
 //

@@ -20,7 +20,8 @@ const (
 )
 
 // Holding describes the current holder of a key. Token is zero if the key is free. If readers hold
-// the key, it describes one of them. Fields may be added.
+// the key, it describes one of them. A transfer keeps Since, except on etcd, where it becomes the time
+// of the transfer. Fields may be added.
 type Holding struct {
 	Key, ID, Holder string // ID is "" if unknown; Holder is "" without Capabilities.Labels
 	Token           uint64

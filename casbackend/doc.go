@@ -22,30 +22,39 @@
 //
 // # Why it is safe
 //
-// A grant reads the key's record, finds it released or expired, and writes only over the version
-// that it has read. Versions never repeat, so at most one of several rivals succeeds, and a delayed
-// write cannot replace a later grant. The store starts the TTL at the write, after the request was
-// sent, so the holder's deadline comes before the expiry.
+// It assumes that the [Store] keeps its contract and its data, and that nobody revokes the lock. The
+// store's clock must not jump forward, or go back behind the token of a record that was pruned or lost.
 //
-// A renewal, a release, a transfer and Break also write only over a version that they know to be the
-// holder's. A transfer is one such write and keeps the token, so the key is never free, and the sender's
-// late writes fail. A [Renewer] ignores the version instead: it writes only a record that still has the
-// lease's ID, token and TTL, and has not expired.
+// A Put writes only over the version that it names, and versions never repeat. So at most one of
+// several rivals succeeds, and a delayed write cannot replace a later one. The store starts the TTL at
+// the write, after the request was sent, so the holder's deadline comes before the expiry.
 //
-// A request whose outcome is unknown is withdrawn. The Backend starts no more writes for it, and gives
-// the record a new version, so a write that is still in flight fails. A free key, or one that the
-// request holds, is written as released, with the next token. If the sender of a transfer still holds
-// the key, it keeps the time that it has left. A PostgreSQL table can read and grant in one step. Such a
-// grant may not have read the version yet, so it is barred before a withdrawal or a transfer.
+// The writes, each with its condition and the checks that test it:
 //
-// A token is the store's time in microseconds, or the previous token plus one if that is greater. A
-// record is deleted only when a [Deleter]'s floor covers its token, or a [Pruner]'s clock has passed it.
-// It is kept for longer than a read and its write may take, so a rival's record cannot come and go
-// during an attempt that succeeds.
+//   - A grant writes over a version that it has read as released or expired. Its token is the store's
+//     time in microseconds, or the previous token plus one if that is greater. Checks: exclusive,
+//     interleaved-takeover, tokens-increase.
+//   - On a [Pruner], a missing record is first created as free, and then read. Checks: retaken-keys.
+//   - A renewal writes over a version that it knows to be the holder's. A [Renewer] instead needs a
+//     record that still has the lease's ID, token and TTL, and has not expired. Checks: late-extend,
+//     no-resurrection, storetest/renew.
+//   - A release and Break also write over a version that they know to be the holder's. Checks:
+//     late-release, interleaved-at-expiry, break.
+//   - So does a transfer. It keeps the token, so the key is never free, and the sender's late writes
+//     fail. Checks: transfer-once, transfer-faults.
+//   - A withdrawal starts no more writes for a request, and gives the record a new version, so that one
+//     in flight fails. A free key, or one that the request holds, is written as released, with the next
+//     token. A transfer's sender keeps the time that it has left. Checks: late-acquire,
+//     ambiguous-acquire.
+//   - The clean-up and Forget delete a free record by its version, once a [Deleter]'s floor covers its
+//     token or a [Pruner]'s clock has passed it. The clean-up keeps a record for longer than a read and
+//     its write may take, so a rival's record cannot come and go during an attempt that succeeds.
+//     Checks: retaken-keys, storetest/floor, storetest/prune.
+//   - Jobs' records and waiters' notices are written under reserved keys, which no lock can have.
+//     Checks: record-and-lock, record-fence.
 //
-// All this assumes that the [Store] keeps its contract and its data, and that nobody revokes the lock.
-// The store's clock must not jump forward, or go back behind the token of a record that was pruned or
-// lost.
+// Turns and pauses are in internal/fairness, which cannot write a lock's record. Package sqlbackend
+// describes the grant in one step that only its PostgreSQL table has.
 //
 // [Writing a backend]: https://github.com/locker/locker/blob/main/docs/writing-a-backend.md
 package casbackend

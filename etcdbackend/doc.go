@@ -32,18 +32,41 @@
 //
 // # Why it is safe
 //
-// Each request joins its lock's queue in a transaction of its own, so Raft gives it a unique create
-// revision. It holds the lock only when no older entry excludes it. That revision is its token,
-// which therefore exceeds those of the holders that it had to wait for. The entry stays until it is
-// released or its lease expires, which is after the holder's deadline. A deposed leader can still
-// acknowledge a keepalive, so a renewal counts only if a request through a majority finds the entry
-// in the same Raft term. This assumes that the cluster keeps its committed data, and that neither
-// an operator nor a frozen leader revokes the lock.
+// It assumes that the cluster keeps its committed data, and that neither an operator nor a frozen
+// leader revokes the lock.
 //
-// A withdrawal revokes the request's lease, so a late copy cannot create an entry. A lease is reused
-// only if no such copy can be in flight. A transfer moves the entry to a new lease, and keeps its create
-// revision. A transfer that revokes the lock also keeps the key until the former lease has run out. A
-// keepalive may still renew that lease, so no renewal counts that has taken more than 10 s.
+// A lock is a queue with an entry for each request, which holds the lock only when no older entry
+// excludes it. The entry's create revision is its token, which therefore exceeds those of the holders
+// that it had to wait for. An entry ends with its etcd lease, which is after the holder's deadline.
+//
+// The writes, each with its condition and the checks that test it:
+//
+//   - A join creates the entry unless it exists. It is a transaction of its own, so Raft gives it a
+//     unique revision. A waiter's entry is rewritten at its grant only if it still exists. Checks:
+//     exclusive, readers-exclusion, tokens-increase, waited-grant.
+//   - A keepalive has no condition, and a deposed leader can acknowledge it. So a renewal counts only
+//     if a request through a majority finds the entry in the same Raft term, and the keepalive took at
+//     most 10 s. Checks: no-resurrection, leader-isolated, TestKeepaliveFromOldTermDoesNotCount.
+//   - A release deletes the entry only if it has the same revision and lease. Checks: late-release,
+//     TestDelayedCopyOfRelease.
+//   - A released request's lease is reused only if its join was sent once, so that no copy can be in
+//     flight. Otherwise it is revoked. The next grant counts its TTL from a renewal of its own. Checks:
+//     acquire-is-idempotent, TestUncontendedLockTakesTwoRequestsAndReusesItsKey.
+//   - A withdrawal revokes the request's lease, so a late copy cannot create an entry. Checks:
+//     late-acquire, TestDelayedGrantAndJoinAfterWithdrawal.
+//   - A transfer moves the entry to a new lease if it has the revision and lease that were read. It
+//     keeps the revision, so the key is never free. The former lease is never reused. Checks: transfer,
+//     transfer-once, transfer-faults.
+//   - A transfer that revokes the lock, as locker break --safe does, gives the new lease the holder's
+//     whole TTL, because a keepalive in flight can still renew the former one. It gives up the surplus
+//     only once that lease has run out, or after the 10 s beyond which no renewal counts. See
+//     revocation.go, and Confirm in internal/lease. No check delays such a keepalive. Checks:
+//     TestCloseAfterUnconfirmedTransferKeepsTheKey.
+//   - Break deletes the entry with the given token, under the same condition as a release. Checks:
+//     break.
+//   - A claim of a job's record only raises its fence. A write needs the fence's token, and a sequence
+//     number that is not lower. A deletion is not fenced. Checks: record-fence, record-atomic,
+//     record-late-call.
 //
 // [etcd reference]: https://github.com/locker/locker/blob/main/docs/etcd.md
 package etcdbackend

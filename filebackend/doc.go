@@ -21,13 +21,30 @@
 //
 // # Why it is safe
 //
-// Every update of a key runs under the same flock(2), and grants the key only if no unexpired lease
-// excludes the request. Leases expire by the boot clock, which cannot be set, so the holder's
-// deadline comes first. A reboot ends the holders along with their locks. A key's tokens come from
-// one counter, under that same flock. The counter reserves them in blocks, and syncs each
-// reservation to disk before using it, so a crash can skip tokens but not repeat them. This assumes
-// one kernel, a disk that honors fsync, and that nobody revokes the lock or deletes its files.
-// After a deletion, tokens restart at the wall clock, which must have passed the last one.
+// It assumes one kernel, a disk that honors fsync, and that nobody revokes the lock or deletes its
+// files. After a deletion, tokens restart at the wall clock, which must have passed the last one.
+//
+// Every update of a key runs under the same flock(2). Leases expire by the boot clock, which cannot be
+// set, so the holder's deadline comes first. A reboot ends the holders along with their locks.
+//
+// The writes, each with its condition and the checks that test it:
+//
+//   - A grant, also one to a waiter, needs a key on which no unexpired lease excludes the request.
+//     Checks: exclusive, readers-exclusion, waited-grant.
+//   - A key's tokens come from one counter, under that same flock. It reserves them in blocks, and
+//     syncs each reservation before using it, so a crash can skip tokens but not repeat them. Checks:
+//     tokens-increase, TestReboot.
+//   - A renewal needs an unexpired lease with the request's ID. Checks: no-resurrection,
+//     extend-is-idempotent.
+//   - A release or a withdrawal removes only the request with its ID, which is not granted again.
+//     Checks: release-twice, acquire-is-idempotent, withdrawn-while-waiting.
+//   - A transfer needs the holder's ID and token. It replaces the ID, so the key is never free. One
+//     that revokes the lock never shortens the lease. Checks: transfer, transfer-once.
+//   - Break needs the holder's token. Checks: break.
+//   - The sweep removes expired leases, and the files of dead processes. Checks: TestSweep.
+//   - A claim of a job's record only raises its fence. A write needs the fence's token, and a sequence
+//     number that is not lower. A deletion is not fenced. Checks: record-fence, record-atomic,
+//     record-late-call.
 //
 // # Implementation
 //

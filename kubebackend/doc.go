@@ -20,14 +20,26 @@
 //
 // # Why it is safe
 //
-// The backend follows the protocol of [casbackend]. A grant updates a released or expired Lease
-// with the resourceVersion that it has read, so the API server accepts at most one of several
-// rivals. Only the API servers' clocks decide expiry. They report whole seconds, so a Lease counts
-// as held for one second plus [Options.ClockSkew] after its TTL, which is past the holder's
-// deadline. Each token exceeds the one in the Lease and is at least the server's time, and a Lease
-// is deleted only when that time has passed its token. This assumes that the cluster keeps its
-// data, and that nobody revokes the lock or edits its Lease. The servers' clocks must agree within
-// ClockSkew, and must not jump forward or go back behind a deleted token.
+// It assumes that the cluster keeps its data, and that nobody revokes the lock or edits its Lease. The
+// API servers' clocks must agree within [Options.ClockSkew], and must not jump forward or go back
+// behind a deleted token.
+//
+// The backend follows the protocol of [casbackend]. Only the API servers' clocks decide expiry. They
+// report whole seconds, so a Lease counts as held for one second plus ClockSkew after its TTL, which is
+// past the holder's deadline. Checks: storetest/coarse-clock.
+//
+// The writes, each with its condition and the checks that test it:
+//
+//   - A create needs a missing Lease, and grants nothing. Checks: storetest/compare.
+//   - A grant updates a released or expired Lease with the resourceVersion that it has read. Its token
+//     exceeds the Lease's, and is at least the server's time. Checks: exclusive, tokens-increase,
+//     storetest/atomic.
+//   - A renewal, a release, a transfer and Break update it with a resourceVersion that they know to be
+//     the holder's. Checks: late-extend, late-release, transfer-once, break.
+//   - A withdrawal updates it with the one that it has read, so that a grant in flight fails. Checks:
+//     late-acquire.
+//   - A delete needs the UID and resourceVersion of a free Lease whose token the server's time has
+//     passed. Checks: storetest/prune, storetest/versions-after-delete.
 //
 // [Kubernetes]: https://github.com/locker/locker/blob/main/docs/kubernetes.md
 package kubebackend

@@ -15,11 +15,28 @@
 //
 // # Why it is safe
 //
-// One mutex guards a Store, which grants a key only if it has no holder, or if the holders and the
-// request are all readers. The Store and the holder time a lease on the same clock, so the holder's
-// deadline comes before the expiry. Extend and Release name the request, so they cannot affect a
-// later grant. Each grant increments one counter for its token. This assumes that all users share
-// one Store, because a new one starts again at token 1, and that nobody revokes the lock.
+// It assumes that all users share one Store, because a new one starts again at token 1, and that nobody
+// revokes the lock.
+//
+// One mutex guards every write. The Store and the holder time a lease on the same clock, so the
+// holder's deadline comes before the expiry.
+//
+// The writes, each with its condition and the checks that test it:
+//
+//   - A grant needs a key without a holder, or only readers among the holders and the request. Its
+//     token comes from one counter. Checks: exclusive, readers-exclusion, tokens-increase.
+//   - A renewal needs an unexpired lease with the request's ID. Checks: no-resurrection,
+//     extend-is-idempotent.
+//   - A release or a withdrawal removes only the request with its ID, which is not granted again.
+//     Checks: release-twice, acquire-is-idempotent, withdrawn-while-waiting.
+//   - An expiry removes a lease whose TTL has passed since its last renewal. Checks: no-heartbeat,
+//     heartbeat-holds.
+//   - A transfer needs the holder's ID and token. It replaces the ID, so the key is never free. Checks:
+//     transfer, transfer-once.
+//   - Break needs the holder's token. Checks: break.
+//   - A claim of a job's record only raises its fence. A write needs the fence's token, and a sequence
+//     number that is not lower. A deletion is not fenced. Checks: record-fence, record-atomic,
+//     record-late-call.
 //
 // # Faults
 //

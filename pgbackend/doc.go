@@ -23,22 +23,39 @@
 //
 // # Why it is safe
 //
-// The server never grants conflicting advisory locks to two sessions. It would grant them to one
-// session, so the backend sends no attempt on a session that has a conflicting grant of the key. A
-// session's idle timeout covers the TTL of each of its locks, so the holder's deadline comes before
-// the expiry. A release names its token, so repeating it cannot free a later grant. A token is
-// issued while the lock is held, from a source that all sessions share, so it exceeds those of
-// earlier holders. This assumes one primary, and that nothing else ends the session.
+// It assumes one primary, and that nothing else ends the session. After a crash, tokens assume a clock
+// that is not set back, and at most 62,500 grants a second.
 //
-// Issuing a token does not wait for the disk, so a crash can lose the sequence's latest values. A session
-// that finds no other issuing tokens therefore first commits a jump: to the server's clock in
-// microseconds, and by at least 1,000 tokens. The clock is past every lost token if it is not set back,
-// and if at most 62,500 tokens are issued a second. A sequence that is ahead of the clock jumps by
-// 100,000 tokens instead, so a crash must lose fewer than that. After a restore, each new session moves
-// the sequence up to the clock. Without the sequence, a token is a transaction ID, and is flushed first.
+// The server never grants conflicting advisory locks to two sessions. A session's idle timeout covers
+// the TTL of each of its locks, so the holder's deadline comes before the expiry.
 //
-// An idle session is used again while the server refuses new logins. That proves nothing about the
-// primary, so the backend keeps trying to log in, and ends the session if it reaches another server.
+// The writes, each with its condition and the checks that test it:
+//
+//   - A grant takes the advisory lock. The server would grant it twice to one session, so the backend
+//     sends no attempt on a session that has a conflicting grant of the key. Checks: exclusive,
+//     exclusive-same-client, readers-exclusion.
+//   - A token is issued while the lock is held, from a sequence that all sessions share. Without the
+//     sequence it is a transaction ID, which is flushed first. Checks: tokens-increase.
+//   - A renewal restarts the session's idle timeout. It counts only if the lease is valid both before
+//     and afterwards. Checks: no-resurrection, shared-timer.
+//   - A release, a withdrawal or an expiry unlocks the key only if the session has the token's marker,
+//     so a repeat cannot free a later grant. Checks: release-is-idempotent, late-release,
+//     ambiguous-acquire.
+//   - Break asks the holder to release, and then ends its session if that still holds the token.
+//     Checks: break, TestBreakRacesWithNextGrant.
+//   - A jump skips the tokens that a crash may have lost, because a grant does not wait for the disk. A
+//     session that finds no other issuing tokens first moves the sequence to the clock in microseconds,
+//     and by at least 1,000 tokens. One that is ahead of the clock moves by 100,000, so a crash must
+//     lose fewer. Checks: token-survives-crash, TestTokensSurviveUnwrittenLog.
+//   - A catch-up moves the sequence up to the clock after a restore. Each new session tries it, one at
+//     a time. Checks: TestRollingRestartAfterRestore, TestTokenOrderWhileClientsStart.
+//   - A claim of a job's record only raises its fence. A write needs the fence's token, and a sequence
+//     number that is not lower. A deletion is not fenced. Checks: record-fence, record-atomic,
+//     record-late-call.
+//
+// While the server refuses new logins, a spare session is revived and grants locks again. That proves
+// nothing about the primary, so the backend keeps trying to log in, and ends the session if it reaches
+// another server. Checks: TestLocksOnASpareEndOnlyIfTheServerHasMoved.
 //
 // # Shared locks
 //

@@ -30,30 +30,56 @@
 //
 // # Why it is safe
 //
-// One atomic script checks that no unexpired lease excludes a request, grants the lock, and stores
-// a token above the previous one. The server starts the TTL after the request was sent, so the
-// holder's deadline comes before the expiry. Extend and Release name the request, so they cannot
-// affect a later grant. This assumes that a key has one primary, which keeps its data, that its
-// clock does not jump forward, and that nobody revokes the lock. Once a key's state is gone, its
-// next token relies on the clock having passed the last one.
+// It assumes that a key has one primary, which keeps its data, that its clock does not jump forward,
+// and that nobody revokes the lock. Once a key's state is gone, its next token relies on the clock
+// having passed the last one.
 //
-// A withdrawal leaves a tombstone, so that a late copy of the request is refused. A transfer checks the
-// token and replaces the holder's ID in one script, so the key is never free in between.
+// Each write is one atomic script. The server starts the TTL after the request was sent, so the
+// holder's deadline comes before the expiry.
 //
-// With [Redlock], each server votes for one request at a time, and a grant or a renewal needs a
-// majority. Any two majorities share a server, so two leases cannot be valid at once. A majority
-// must also accept the grant's token, and the shared server accepts only one above its last. A
-// server that may have lost its votes abstains for [RedlockOptions.Quarantine], which outlasts
-// every TTL, and then accepts only tokens above the time at which that ended.
+// The writes, each with its condition and the checks that test it:
 //
-// One write needs no vote. After a majority has renewed a lease, the holder copies it to the servers
-// that replied without it. Such a repair ends no later than the majority's votes, so it cannot outlast
-// the lease. A server refuses it if it is late, if the request has been released or broken there, if
-// the key is held, or during a quarantine. It never lowers the server's token.
+//   - A grant needs a key on which no unexpired lease excludes the request, and a request without a
+//     tombstone. It stores a token above the previous one. Checks: exclusive, readers-exclusion,
+//     tokens-increase.
+//   - A renewal needs an unexpired lease with the request's ID, and never shortens it. Checks:
+//     late-extend, no-resurrection.
+//   - A release frees only a lease with the request's ID, and leaves a tombstone. Checks: late-release,
+//     release-is-idempotent.
+//   - A withdrawal is a release that also leaves the queue. Its tombstone stops a late copy of the
+//     request. Checks: late-acquire, withdrawn-while-waiting.
+//   - A transfer needs the holder's ID and token. It replaces the ID, so the key is never free, and
+//     leaves the former holder a tombstone. One that revokes the lock never shortens the lease. Checks:
+//     transfer, transfer-once, transfer-late-acquire.
+//   - Break needs the holder's ID or token, and leaves it a tombstone. Checks: break.
+//   - Forget and the clean-up set the state's expiry only if the key is free. Checks: TestForget,
+//     TestAbandonedLocksAreReclaimed.
+//   - A claim of a job's record only raises its fence. A write needs the fence's token, and a sequence
+//     number that is not lower. A deletion is not fenced. Checks: record-fence, record-atomic,
+//     record-late-call.
 //
-// Redlock assumes independent servers that evict no keys, clocks that do not jump forward and that
+// [Redlock] assumes independent servers that evict no keys, clocks that do not jump forward and that
 // differ by less than the quarantine, and that [RedlockOptions.Durable] is set only if every write is
 // synced.
+//
+// A grant or a renewal needs a majority. Any two majorities share a server, so two leases cannot be
+// valid at once. Each server releases, withdraws and breaks as above. Its other writes are:
+//
+//   - A mark records since when the server has lost no data. Until [RedlockOptions.Quarantine] has
+//     passed since then, which outlasts every TTL, the server abstains. Checks: restart-without-data,
+//     TestRedlockQuarantineCountsFromTheStart.
+//   - A vote needs a key that no other request holds there. Its token exceeds the server's last, and
+//     the time at which the quarantine ended. Checks: exclusive, majority-down.
+//   - A raise stores the grant's token with a vote that the request still has. A majority must have
+//     that token, so the next grant's exceeds it. Checks: tokens-increase,
+//     TestRedlockTokensAreWrittenBack.
+//   - A renewal needs the request's unexpired vote. Checks: late-extend, no-resurrection.
+//   - A yield returns the vote of a failed attempt, unless a later attempt has taken it over. Checks:
+//     TestRedlockModelLateYield.
+//   - A repair copies a lease that a majority has renewed to a server that replied without it, and ends
+//     no later than their votes. The server refuses it if it is late, if the request has been released
+//     or broken there, if the key is held, or during a quarantine. It never lowers the token. Checks:
+//     TestRedlockRepairs, TestLateRepair.
 //
 // [Redis reference]: https://github.com/locker/locker/blob/main/docs/redis.md
 package redisbackend

@@ -25,15 +25,27 @@
 //
 // # Why it is safe
 //
-// The backend follows the protocol of [casbackend]. A grant replaces a released or expired object
-// with If-Match, and a missing one is created with If-None-Match, so at most one of several rivals
-// succeeds. A nonce in each body keeps ETags from repeating. The server reports whole seconds, so a
-// lock counts as held for one second plus [Options.ClockSkew] after its TTL, which is past the
-// holder's deadline. Each token exceeds the one in the object and is at least the server's time.
-// This assumes consistent reads and atomic conditional writes, and with [Options.Cleanup] or Forget,
+// It assumes consistent reads and atomic conditional writes, and with [Options.Cleanup] or Forget,
 // atomic conditional deletes. [New] detects a server that ignores the conditions of a write, but cannot
-// prove atomicity. Nothing else may revoke a lock or delete its object. The servers' clocks must
-// agree within ClockSkew, and must not jump forward or go back behind a deleted token.
+// prove atomicity. Nothing else may revoke a lock or delete its object. The servers' clocks must agree
+// within [Options.ClockSkew], and must not jump forward or go back behind a deleted token.
+//
+// The backend follows the protocol of [casbackend]. A nonce in each body keeps ETags from repeating.
+// The server reports whole seconds, so a lock counts as held for one second plus ClockSkew after its
+// TTL, which is past the holder's deadline. Checks: storetest/versions, storetest/coarse-clock.
+//
+// The writes, each with its condition and the checks that test it:
+//
+//   - A create needs a missing object, by If-None-Match, and grants nothing. Checks: storetest/compare.
+//   - A grant replaces a released or expired object with If-Match on the ETag that it has read. Its
+//     token exceeds the object's, and is at least the server's time. Checks: exclusive,
+//     tokens-increase, storetest/atomic.
+//   - A renewal, a release, a transfer and Break use an ETag that they know to be the holder's. Checks:
+//     late-extend, late-release, transfer-once, break.
+//   - A withdrawal uses the one that it has read, so that a grant in flight fails. Checks:
+//     late-acquire.
+//   - A delete needs the ETag of a free object whose token the server's time has passed. Checks:
+//     storetest/prune, TestCleanup.
 //
 // [The guide]: https://github.com/locker/locker/blob/main/docs/s3.md
 package s3backend

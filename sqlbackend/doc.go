@@ -18,42 +18,60 @@
 //
 // # Why it is safe
 //
-// The backend follows the protocol of package casbackend, and every statement is its own transaction.
+// It assumes one primary that loses no commit in a crash or a failover, that its clock does not jump
+// forward, and that nobody revokes the lock. Tokens also follow that clock, so they increase after a
+// loss of data unless it is set back.
 //
-// A grant writes a key's row only if its lease has ended and its version is still the one that was
-// read. The primary key lets only one rival insert a missing row. On PostgreSQL one statement does
-// both the read and the write. A release, a transfer and Break also write only over a version that they
-// know. A renewal ignores the version: it writes only a row that still has its request ID, token and
-// TTL, and has not expired. The database starts each TTL after the request was sent, so the holder's
-// deadline comes before the expiry.
+// Package casbackend drives the writes, and each statement commits by itself. A key has one row, which
+// gets a new random version with every write. The floor is the token of the row with the empty key, and
+// only rises. The database starts each TTL after the request was sent, so the holder's deadline comes
+// before the expiry.
 //
-// A request whose outcome is unknown is withdrawn: its row gets a new version, so a write that is
-// still in flight fails. A PostgreSQL grant in flight may not have read the version yet, so it is first
-// barred, by raising the floor to a number that the statement carries.
+// The writes, each with its condition and the checks that test it:
 //
-// Each token exceeds the one in the row. Before rows are deleted, the floor is raised to cover their
-// tokens, and a new row must exceed it. A row is kept for twice as long as an attempt may take, so a
-// rival's row cannot come and go during an attempt that succeeds. Tokens are ordered only within a key.
+//   - A grant updates a row whose lease has ended, over the version that it has read. Its token exceeds
+//     the row's. Checks: exclusive, interleaved-takeover, tokens-increase, storetest/compare.
+//   - A grant inserts a missing row only with a token above the floor. The primary key admits one
+//     rival. Checks: storetest/atomic, storetest/floor.
+//   - On PostgreSQL, one statement reads and grants under those conditions. It also carries a stamp,
+//     and writes only while the floor is below it. [grant.sql] shows the statement, and a grant that is
+//     barred. Checks: exclusive, TestGrantSQL.
+//   - A bar raises the floor to the stamp of such a statement that has had no reply, because it may not
+//     have read the version yet. It precedes a release, a withdrawal and a transfer. Checks:
+//     late-acquire, TestLateGrantIsBarred.
+//   - A renewal ignores the version. It needs a row that still has its request ID, token and TTL, and
+//     has not expired. Checks: late-extend, no-resurrection, storetest/renew.
+//   - A release, a transfer and Break write over a version that they know to be the holder's. A
+//     transfer keeps the token, so the key is never free. Checks: late-release, transfer-once,
+//     transfer-faults, break.
+//   - A withdrawal reads the row, and gives it a new version if the request holds the key or could
+//     still get it. A write that is still in flight then fails. Checks: late-acquire,
+//     ambiguous-acquire.
+//   - A group of grants releases the rows of members that left before its reply, each over the version
+//     that the group has written. Those members never see their grants, and need no withdrawal. Checks:
+//     TestGroups.
+//   - The clean-up raises the floor to cover the tokens of unused rows, reads it back, and deletes them
+//     by their versions. A row is kept for twice as long as an attempt may take, so a rival's row
+//     cannot come and go during an attempt that succeeds. Checks: retaken-keys, storetest/delete,
+//     storetest/floor.
+//   - A claim of a job's record only raises its fence. A write needs the fence's token, and a sequence
+//     number that is not lower. A deletion is not fenced. Checks: record-fence, record-atomic,
+//     record-late-call.
 //
 // On PostgreSQL, grants or releases of different keys share a statement if they would otherwise wait
-// for a connection. A single grant and a group have the same SQL but for the list of requests. Grouped
-// releases have a statement of their own, with the same conditions. Every condition applies to each row.
-// If a group's outcome is unknown, so is that of each member, which is then read, repeated or withdrawn
-// like a single call. If members leave a group of grants before its reply, the group releases their rows
-// together, each over the version that it has written. Those members never see their grants.
+// for a connection. Every condition applies to each row. If a group's outcome is unknown, each member
+// is read, repeated or withdrawn like a single call. Groups cannot deadlock: releases wait for no row,
+// and grants only for rows that were missing, in key order and for at most 100 ms each. Checks:
+// TestConformanceInGroups.
 //
-// Groups cannot deadlock. A group of releases waits for no row. A group of grants waits only for rows
-// that were missing when it read, in key order, and for at most 100 ms each.
-//
-// A server can be demoted, and an application can change its own pool's sessions, at any time. So
-// every read of a lock checks that the server is the writable primary, and every write has a condition.
-// On MySQL, the server must not be read-only, and the session must commit and replicate the write.
-// PostgreSQL rejects a standby's writes itself, and there the condition restores a synchronous_commit
-// that the session has lowered.
-//
-// All this assumes one primary that loses no commit in a crash or a failover, that its clock does not
-// jump forward, and that nobody revokes the lock. Tokens also follow that clock, so they increase after
-// a loss of data unless it is set back.
+// A server can be demoted, and an application can change its own pool's sessions, at any time. So every
+// read of a lock checks that the server is the writable primary. PostgreSQL rejects a standby's writes
+// itself, and a write restores a synchronous_commit that the session has lowered, except one that
+// raises the floor. On MySQL, a write has the condition that the server is not read-only, and that the
+// session commits and replicates it. With binlog_format=STATEMENT that is an earlier statement instead,
+// so a privileged account can still write to a server that becomes read-only in between. Checks:
+// server-refuses-writes, TestReadsLeaveAFencedPrimary, TestStatementBasedReplication.
 //
 // [manual]: https://github.com/locker/locker/blob/main/docs/sql.md
+// [grant.sql]: https://github.com/locker/locker/blob/main/sqlbackend/testdata/grant.sql
 package sqlbackend

@@ -2,6 +2,7 @@ package locker
 
 import (
 	"context"
+	"log/slog"
 	"runtime/debug"
 	"time"
 
@@ -72,7 +73,12 @@ func (l *Lock) withoutCaller(report func()) {
 // logPanic logs a panic, given the result of recover. It must run in the function that has recovered, while
 // the stack still shows the cause.
 func (l *Lock) logPanic(recovered any) {
-	if recovered != nil {
-		l.settings.logger.ErrorContext(l.ctx, "panic in the background", "key", l.Key(), "panic", recovered, "stack", string(debug.Stack()))
+	if recovered == nil {
+		return
 	}
+	logger := l.settings.logger
+	if !logger.Enabled(l.ctx, slog.LevelError) { // as by default; a panic must not vanish
+		logger = slog.Default()
+	}
+	logger.ErrorContext(l.ctx, "panic in the background", "key", l.Key(), "panic", recovered, "stack", string(debug.Stack()))
 }

@@ -15,6 +15,7 @@ import (
 // Every successful EventAcquire is followed by exactly one EventRelease or EventLoss, unless the
 // Observer panics on it. The lock is then released, and the panic continues in the caller. A panic
 // that no caller waits for, as in a renewal or a release in the background, is logged with its stack.
+// Without [WithLogger], that goes to the default logger of package slog.
 type Observer func(ctx context.Context, event Event)
 
 // WithObserver sets the [Observer]. The lockerotel module provides one for OpenTelemetry.

@@ -186,6 +186,20 @@ func TestObserverPanicWithoutACallerIsLogged(t *testing.T) {
 	}
 }
 
+func TestObserverPanicIsLoggedWithoutALogger(t *testing.T) {
+	var log strings.Builder
+	defer slog.SetDefault(slog.Default())
+	slog.SetDefault(slog.New(slog.NewTextHandler(&log, nil)))
+	bubble(t, func(t *testing.T) {
+		s, c := setup(t, locker.WithObserver(panicOn(locker.EventLoss)))
+		acquire(t, c, locker.WithoutHeartbeat())
+		s.at(2 * ttl)
+	})
+	if !strings.Contains(log.String(), "panic=unfinished") {
+		t.Errorf("want the panic in the default log: %s", &log)
+	}
+}
+
 func panicOn(kind locker.EventKind) locker.Observer {
 	return func(_ context.Context, e locker.Event) {
 		if e.Kind == kind {

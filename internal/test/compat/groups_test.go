@@ -56,6 +56,7 @@ func TestGroupsOnASlowServer(t *testing.T) {
 	s := store{url: strings.Replace(server.URL, "://", "+table://", 1)}
 	current := currentPeer(t)
 	observer := current.start(t, s)
+	must(t, servertest.RecordGroups(t.Context(), server))
 	old, now := newCaller(t, release5.buildPeer(t), s, nil), newCaller(t, current, s, nil)
 
 	var oldKeys, keys []string
@@ -66,6 +67,7 @@ func TestGroupsOnASlowServer(t *testing.T) {
 	if before, left := observer.countHeld(oldKeys), observer.countHeld(keys); left > before {
 		t.Errorf("%d of %d keys stay locked, and %d in %s", left, len(keys), before, release5)
 	}
+	must(t, servertest.VerifyGrouped(t.Context(), server, "grouped/"))
 }
 
 // giveUp makes calls that end before the server's replies, and returns their keys a while later.
@@ -75,13 +77,13 @@ func (c *caller) giveUp() (keys []string) {
 	c.relay.slow(300 * time.Millisecond)
 	var calls sync.WaitGroup
 	for range 800 {
-		key := rand.Text()
+		key := "grouped/" + rand.Text()
 		keys = append(keys, key)
-		calls.Go(func() { _, _ = c.call("Do", peer.Request{Key: key, Timeout: 250 * time.Millisecond}) })
+		calls.Go(func() { _, _ = c.call("Do", peer.Request{Key: key, TTL: longTTL, Timeout: 250 * time.Millisecond}) })
 		time.Sleep(5 * time.Millisecond)
 	}
 	calls.Wait()
-	time.Sleep(6 * time.Second) // longer than a release timeout, and too short for the first key to expire
+	time.Sleep(6 * time.Second) // longer than a release timeout
 	return keys
 }
 

@@ -80,7 +80,7 @@ func (p *Peer) Open(req Request, reply *Reply) error {
 	return nil
 }
 
-// Do holds Key for Work. Its context ends after Timeout, unless that is zero.
+// Do holds Key for Work. Its context ends after Timeout, unless that is zero. The TTL is optional too.
 func (p *Peer) Do(req Request, _ *Reply) error {
 	ctx := context.Background()
 	if req.Timeout > 0 {
@@ -88,10 +88,14 @@ func (p *Peer) Do(req Request, _ *Reply) error {
 		ctx, cancel = context.WithTimeout(ctx, req.Timeout)
 		defer cancel()
 	}
+	var opts []locker.DoOption
+	if req.TTL > 0 {
+		opts = append(opts, locker.WithTTL(req.TTL))
+	}
 	return sentinel(p.client.Do(ctx, req.Key, func(context.Context, *locker.Lock) error {
 		<-time.NewTimer(req.Work).C // it ignores ctx
 		return nil
-	}))
+	}, opts...))
 }
 
 // Acquire takes Key, keeps it renewed and returns its token.

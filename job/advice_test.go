@@ -86,7 +86,7 @@ var adviceZones = []string{
 // Each schedule starts at a time of day that the change of the clocks moves across a boundary in UTC.
 func TestZoneAdviceGivesEachDateOneRun(t *testing.T) {
 	zones, beforeBoundary := adviceZones, []time.Duration{time.Minute, 15 * time.Minute, 29 * time.Minute}
-	if !servertest.IsLong() {
+	if !servertest.RunsLong(t) {
 		zones = zones[:3]
 	}
 	for i, name := range zones {

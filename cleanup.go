@@ -39,7 +39,7 @@ func (l *Lock) cleanUp(ctx context.Context) {
 	l.forget()
 }
 
-// The most releases and withdrawals that a Client has in flight in the background, for each shard.
+// The most releases and withdrawals that a Client has in flight in the background, for each class.
 const (
 	maxCleanups        = 128
 	maxExpiredCleanups = 4 // of leases that have run out; more would crowd out renewals

@@ -79,6 +79,11 @@ import (
 // if the server hangs. A request that was already sent may still take effect. A canceled Extend can
 // therefore lengthen a lease without the caller's knowledge, but never shorten it.
 //
+// # Arguments
+//
+// A backend may keep the strings that it is passed. A Client passes its own copies, and so must a direct
+// caller whose strings do not stay unchanged.
+//
 // # Errors
 //
 // Callers match [ErrHeld], [ErrLost], [ErrClosed] and [errors.ErrUnsupported] with [errors.Is].

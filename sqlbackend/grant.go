@@ -65,7 +65,8 @@ type grantReply struct {
 	version casbackend.Version // empty unless it wrote the row
 }
 
-// token returns the token that the statement has written, if it wrote the row.
+// token returns the token that the statement has written, if it wrote the row. It must agree with
+// postgresGrant, and with casbackend's next token.
 func (r grantReply) token() uint64 { return max(r.seen.Token+1, uint64(r.seen.Now.UnixMicro())) }
 
 // Grant implements casbackend's internal interface for a grant in one step.

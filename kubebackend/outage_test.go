@@ -21,3 +21,8 @@ func TestIdleConnectionIsKept(t *testing.T) {
 		outagetest.KeepsIdleConnection(t, pipedURL, newMock())
 	})
 }
+
+func TestCallersThatGiveUp(t *testing.T) {
+	faketime.Test(t, func(t *testing.T) { outagetest.ServesPatientCallers(t, pipedURL, newMock()) })
+	faketime.Test(t, func(t *testing.T) { outagetest.WithdrawsAfterPause(t, pipedURL, newMock()) })
+}

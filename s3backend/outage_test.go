@@ -20,3 +20,8 @@ func TestIdleConnectionIsKept(t *testing.T) {
 		outagetest.KeepsIdleConnection(t, m.url, m)
 	})
 }
+
+func TestCallersThatGiveUp(t *testing.T) {
+	faketime.Test(t, func(t *testing.T) { outagetest.ServesPatientCallers(t, m.url, m) })
+	faketime.Test(t, func(t *testing.T) { outagetest.WithdrawsAfterPause(t, m.url, m) })
+}

@@ -14,6 +14,7 @@ import (
 	"time"
 
 	"github.com/locker/locker"
+	"github.com/locker/locker/internal/pace"
 	"github.com/locker/locker/internal/servertest"
 )
 
@@ -49,10 +50,12 @@ func KeepsIdleConnection(t *testing.T, url string, mock http.Handler) {
 // pipes connects one client to a mock without sockets, which would stop the fake clock.
 type pipes struct {
 	mock    http.Handler
-	silent  atomic.Bool // requests get no reply
-	hangsUp atomic.Bool // a request closes its connection
-	refuses atomic.Bool // dials fail
-	conns   sync.Map    // of net.Conn, at the mock's end
+	test    context.Context // ends with the test; set by open
+	silent  atomic.Bool     // requests get no reply
+	hangsUp atomic.Bool     // a request closes its connection
+	refuses atomic.Bool     // dials fail
+	lag     atomic.Int64    // of each reply, as a time.Duration
+	conns   sync.Map        // of net.Conn, at the mock's end
 }
 
 func (p *pipes) heal() {
@@ -66,6 +69,7 @@ func (p *pipes) heal() {
 
 func (p *pipes) open(t *testing.T, url string) *locker.Client {
 	t.Helper()
+	p.test = t.Context()
 	l, err := locker.OpenLocker(t.Context(), url, locker.Config{Dial: p.dial})
 	servertest.Must(t, err)
 	client, err := locker.New(l)
@@ -103,6 +107,9 @@ func (p *pipes) serve(conn net.Conn) {
 		resp := w.Result()
 		resp.Request = req
 		resp.ContentLength = int64(w.Body.Len())
+		if lag := p.lag.Load(); lag > 0 {
+			pace.Sleep(p.test, time.Duration(lag))
+		}
 		_ = resp.Write(conn)
 	}
 }

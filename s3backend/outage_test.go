@@ -22,6 +22,7 @@ func TestIdleConnectionIsKept(t *testing.T) {
 }
 
 func TestCallersThatGiveUp(t *testing.T) {
+	m := startMock(t)
 	faketime.Test(t, func(t *testing.T) { outagetest.ServesPatientCallers(t, m.url, m) })
 	faketime.Test(t, func(t *testing.T) { outagetest.WithdrawsAfterPause(t, m.url, m) })
 }

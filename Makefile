@@ -119,6 +119,7 @@ mutate: ## run the conformance suite against mutants of three backends; FLAGS="-
 
 update: ## regenerate the golden files and docs/command.md; review the diff
 	go test ./internal/test/repo -count=1 -run '^(TestAPI|TestModules)$$' -update
+	go test ./sqlbackend -count=1 -run '^TestGrantSQL$$' -update
 	go test ./internal/command -count=1 -run '^TestDocument$$' -update
 
 bin/etcd: tools/etcd/go.mod tools/etcd/go.sum

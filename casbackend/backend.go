@@ -137,7 +137,7 @@ func (b *Backend) Close() error {
 }
 
 // copyRequest returns req with strings of its own. A store's request can outlive the call, and the caller
-// may then reuse its memory, so the other methods copy their keys too.
+// may then reuse its memory, so the other methods that take a bare key copy it too.
 func copyRequest(req locker.Request) locker.Request {
 	req.Key = strings.Clone(req.Key)
 	req.ID = strings.Clone(req.ID)

@@ -42,6 +42,7 @@ func (r *Map[T]) Put(key string, value T) {
 func (r *Map[T]) Forget(key string) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
+	r.expire()
 	delete(r.current, key)
 	delete(r.previous, key)
 }

@@ -4,7 +4,6 @@ import (
 	"bytes"
 	"context"
 	"errors"
-	"flag"
 	"fmt"
 	"net"
 	"net/http"
@@ -31,10 +30,6 @@ func TestMain(m *testing.M) {
 		}
 		return
 	}
-	// These checks take 12 s together, so they need -run or the repository's long tier.
-	if flag.Parse(); !servertest.IsNamed() && !servertest.IsLong() && flag.Lookup("test.skip").Value.String() == "" {
-		_ = flag.Set("test.skip", "TestConformance/^resumes-after-")
-	}
 	os.Exit(m.Run())
 }
 
@@ -43,7 +38,8 @@ func TestConformance(t *testing.T) {
 		t.Skip("the suite takes half a minute")
 	}
 	s := startServer(t)
-	conformance.Run(t, conformance.Harness{
+	// ByTier leaves the slow checks to this repository's long tier. In your own test, pass t.
+	conformance.Run(servertest.ByTier(t), conformance.Harness{
 		TTL:       time.Second,
 		Open:      open(s.addr),
 		Expire:    s.expire,

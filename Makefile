@@ -57,13 +57,16 @@ test-all: test test-long test-modules torture test-containers ## long tier: run 
 
 # Only a package whose tests import servertest can have more to run than make test has.
 TIERED = $(shell go list -f '{{.ImportPath}} {{.TestImports}} {{.XTestImports}}' ./... | awk '/internal\/servertest/ { print $$1 }')
-# Tests on a fake clock use one processor and do not mind delays, so these packages run two at a time.
+# Packages run two at a time, with their own kind: tests on a fake clock keep a processor busy but do not mind delays,
+# and tests on servers mostly wait. Those that build programs or start every server at once run alone.
 FAKE_CLOCK := job conformance/internal/mutation internal/test/client
-REAL_CLOCK = $(filter-out $(addprefix %/locker/,$(FAKE_CLOCK)),$(TIERED))
+ALONE := internal/test/compat internal/test/routine torture
+WAITING = $(filter-out $(addprefix %/locker/,$(FAKE_CLOCK) $(ALONE)),$(TIERED))
 
 test-long: setup bin/kube-apiserver ## run the long tier of the root module
-	$(REST_OF_TESTS) $(or $(REAL_CLOCK),./...)
+	$(REST_OF_TESTS) -p 2 $(or $(WAITING),./...)
 	$(REST_OF_TESTS) -p 2 $(addprefix ./,$(FAKE_CLOCK))
+	$(REST_OF_TESTS) $(addprefix ./,$(ALONE))
 	$(LONG_TEST) -tags locker_portable ./filebackend
 	$(LONG_TEST) -tags locker_portable -run TestMixedVersions/file ./internal/test/compat
 

@@ -35,7 +35,8 @@ func TestEachTestRunsInOneTier(t *testing.T) {
 	patterns, err := os.ReadFile(list)
 	servertest.Must(t, err)
 	long := run(strings.Join(strings.Fields(string(patterns)), "|"), "LOCKER_TEST_LONG=deferred")
-	if !slices.Equal(standard, []string{"standard", "quickCheck"}) || !slices.Equal(long, []string{"long", "slowCheck"}) {
+	wantLong := []string{"long", "slowCheck", "quickCheck", "slowCheck"}
+	if !slices.Equal(standard, []string{"standard", "quickCheck"}) || !slices.Equal(long, wantLong) {
 		t.Errorf("the standard tier ran %q, and the long tier %q", standard, long)
 	}
 }
@@ -47,10 +48,15 @@ func playTiers(t *testing.T) {
 		servertest.Long(t)
 		t.Log("ran long")
 	})
-	t.Run("suite", func(t *testing.T) {
+	playSuite := func(t *testing.T) {
 		suite := servertest.Short(t, "quick")
 		for _, check := range []string{"quickCheck", "slowCheck"} {
 			suite.Run(check, func(t servertest.Rows) { t.Log("ran " + check) })
 		}
+	}
+	t.Run("suite", playSuite)
+	t.Run("long suite", func(t *testing.T) {
+		servertest.Long(t)
+		playSuite(t)
 	})
 }

@@ -63,6 +63,7 @@ func Long(tb testing.TB) {
 	if !RunsLong(tb) {
 		tb.Skip("long test: set LOCKER_TEST_LONG=1, or use make test-all")
 	}
+	longTests.Store(tb.Name(), true)
 }
 
 // Rows is a test that runs only some conformance checks.
@@ -112,7 +113,7 @@ func Short(t *testing.T, checks string) Rows { return split(t, regexp.MustCompil
 func split(t *testing.T, isStandard func(check string) bool) Rows {
 	switch {
 	case runsOnlyDeferred():
-		return Rows{t, func(check string) bool { return !isStandard(check) }}
+		return Rows{t, func(check string) bool { return !isStandard(check) || isLongTest(t.Name()) }}
 	case RunsLong(t), IsNamed():
 		return Rows{T: t}
 	}

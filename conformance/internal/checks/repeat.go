@@ -33,10 +33,11 @@ func (t *trial) hasTime(deadline time.Time) bool {
 }
 
 // run runs one check. It repeats a failed check only if it has measured a disturbance that explains
-// the failure, and the result then includes every attempt. If the last one is merely late for such a
-// reason too, the check is skipped.
+// the failure, and the result then includes every attempt. If each was merely late for such a
+// reason, the check is skipped.
 func (s *suite) run(ctx context.Context, r check) Result {
 	var before string
+	onlyLate := true // in every attempt so far
 	for try := 1; ; try++ {
 		stop := s.watchMachine()
 		result := s.softened(r, s.once(ctx, r))
@@ -45,7 +46,8 @@ func (s *suite) run(ctx context.Context, r check) Result {
 		r.earlier = r.earlier.atLeast(result.effort)
 
 		undecided := try > 1 && result.Outcome == Skipped // it may not have got as far as the failure
-		stalledThroughout := try == maxTries && result.timing && excuse != ""
+		onlyLate = onlyLate && (result.timing || undecided)
+		stalledThroughout := try == maxTries && onlyLate && excuse != ""
 		last := try == maxTries || ctx.Err() != nil
 		switch {
 		case undecided && last, stalledThroughout:

@@ -50,8 +50,8 @@
 //     token or a [Pruner]'s clock has passed it. The clean-up keeps a record for longer than a read and
 //     its write may take, so a rival's record cannot come and go during an attempt that succeeds.
 //     Checks: retaken-keys, storetest/floor, storetest/prune.
-//   - Jobs' records and waiters' notices are written under reserved keys, which no lock can have.
-//     Checks: record-and-lock, record-fence.
+//   - Waiters' notices, and jobs' records unless the Store keeps those itself, are written under reserved
+//     keys, which no lock can have. Checks: record-and-lock, record-fence.
 //
 // Turns and pauses are in internal/fairness, which cannot write a lock's record. Package sqlbackend
 // describes the grant in one step that only its PostgreSQL table has.

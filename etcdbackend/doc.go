@@ -50,7 +50,8 @@
 //   - A release deletes the entry only if it has the same revision and lease. Checks: late-release,
 //     TestDelayedCopyOfRelease.
 //   - A released request's lease is reused only if its join was sent once, so that no copy can be in
-//     flight. Otherwise it is revoked. The next grant counts its TTL from a renewal of its own. Checks:
+//     flight. Otherwise it is revoked. The next grant counts its TTL from the lease's own grant or last
+//     confirmed renewal, and renews it unless that was at most 200 ms ago. Checks:
 //     acquire-is-idempotent, TestUncontendedLockTakesTwoRequestsAndReusesItsKey.
 //   - A withdrawal revokes the request's lease, so a late copy cannot create an entry. Checks:
 //     late-acquire, TestDelayedGrantAndJoinAfterWithdrawal.

@@ -47,7 +47,8 @@
 //   - A release frees only a lease with the request's ID, and leaves a tombstone. Checks: late-release,
 //     release-is-idempotent.
 //   - A withdrawal is a release that also leaves the queue. Its tombstone stops a late copy of the
-//     request. Checks: late-acquire, withdrawn-while-waiting.
+//     request for two minutes. A server that is out of memory may store none, and a copy can then lock
+//     the key for one TTL. Checks: late-acquire, withdrawn-while-waiting.
 //   - A transfer needs the holder's ID and token. It replaces the ID, so the key is never free, and
 //     leaves the former holder a tombstone. One that revokes the lock never shortens the lease. Checks:
 //     transfer, transfer-once, transfer-late-acquire.

@@ -127,7 +127,8 @@ type Locker interface {
 	// it lost.
 	//
 	// If ctx ends the wait, the error matches ctx's error, and also ErrHeld if the key was found
-	// held. Acquire never returns ErrLost.
+	// held. Acquire never returns ErrLost. In an outage, a waiter may keep waiting or return
+	// ErrUnavailable.
 	//
 	// After any error but an unwrapped ErrHeld or *HeldError, or an ErrRefused that a [Refuser]
 	// vouches for, the request may have been granted or queued. The caller then either retries

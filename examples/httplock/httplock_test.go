@@ -34,12 +34,9 @@ func TestMain(m *testing.M) {
 }
 
 func TestConformance(t *testing.T) {
-	if testing.Short() {
-		t.Skip("the suite takes half a minute")
-	}
+	servertest.Long(t) // the suite takes most of a minute
 	s := startServer(t)
-	// ByTier leaves the slow checks to this repository's long tier. In your own test, pass t.
-	conformance.Run(servertest.ByTier(t), conformance.Harness{
+	conformance.Run(t, conformance.Harness{
 		TTL:       time.Second,
 		Open:      open(s.addr),
 		Expire:    s.expire,

@@ -101,9 +101,15 @@ var longChecks = regexp.MustCompile("^(" + strings.Join([]string{
 	"token-survives-crash", "ttl-per-call", "wait-bound-race", "waited-grant", outageCheck,
 }, "|") + ")$")
 
+// waitingChecks take a few TTLs, or restart the server. Unlike longChecks, they run on every topology.
+var waitingChecks = regexp.MustCompile("^(" + strings.Join([]string{
+	"acquire-ctx-is-not-the-hold", "durability", "early-warning", "late-extend", "max-hold", "no-heartbeat",
+	"quiet-after-release", "readers-expiry", "readers-partition", "restart.*", "server-pause", "slow-grant", "transfer-expiry",
+}, "|") + ")$")
+
 // ByTier leaves the slow conformance checks to the long tier.
 func ByTier(t *testing.T) Rows {
-	return split(t, func(check string) bool { return !longChecks.MatchString(check) })
+	return split(t, func(check string) bool { return !longChecks.MatchString(check) && !waitingChecks.MatchString(check) })
 }
 
 // Short leaves all but the matching checks to the long tier. Released tests call it by this name.

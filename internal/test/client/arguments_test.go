@@ -96,7 +96,8 @@ func TestOtherArgumentsAreCopied(t *testing.T) {
 	key, reuse := borrow("k")
 	holders := c.Watch(t.Context(), key, 0)
 	reuse()
-	for holding := range holders {
+	for holding, err := range holders {
+		matches(t, err, nil)
 		equal(t, "watched token", holding.Token, lock.Token())
 		break
 	}

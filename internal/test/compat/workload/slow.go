@@ -78,8 +78,10 @@ func late[T any](ctx context.Context, p *process, request func(context.Context) 
 		return none, err
 	}
 	reply, err := request(context.WithoutCancel(ctx))
+	arrival := time.NewTimer(p.lag)
+	defer arrival.Stop()
 	select {
-	case <-time.After(p.lag):
+	case <-arrival.C:
 		return reply, err
 	case <-ctx.Done():
 		return none, ctx.Err()

@@ -12,6 +12,7 @@ import (
 
 	"github.com/locker/locker"
 	"github.com/locker/locker/internal/backend"
+	"github.com/locker/locker/internal/backend/outage"
 	"github.com/locker/locker/internal/backend/sqlerr"
 )
 
@@ -261,6 +262,9 @@ func tryInPlace[T any](ctx context.Context, p *pool, place int, free func(), sen
 			untrack := p.track(f)
 			result, err = send(session{ctx: detached, conn: conn, tag: f.tag})
 			untrack()
+			if err == nil { // even if the caller has left: the outage's probe may still be connecting
+				outage.Note(ctx, f.sent, nil)
+			}
 		}
 		if err != nil && detached.Err() != nil {
 			err = context.Cause(detached) // from the watchdog or Close

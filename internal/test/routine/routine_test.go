@@ -37,10 +37,7 @@ var backends = []backend{
 
 // knownFailures match the names of the cases that are skipped if they fail. Remove an entry with
 // the fix.
-var knownFailures = []*regexp.Regexp{
-	// On the application's FailoverClient, a slow server can still fail a call that has time.
-	regexp.MustCompile(`^TestCallersThatGiveUp/sentinel/own-client/patient-beside-impatient$`),
-}
+var knownFailures []*regexp.Regexp
 
 // dialFunc makes a client's connections.
 type dialFunc = func(ctx context.Context, network, addr string) (net.Conn, error)

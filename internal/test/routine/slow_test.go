@@ -56,7 +56,7 @@ func playDepartures(t *testing.T, b backend) {
 					s := newScene(t, subj)
 					servertest.Must(t, s.fillPool())
 					leave()
-					report(t, play(s))
+					servertest.Must(t, play(s))
 				})
 			})
 		}

@@ -6,7 +6,6 @@ import (
 
 	"github.com/redis/go-redis/v9"
 
-	"github.com/locker/locker/internal/backend/outage"
 	"github.com/locker/locker/redisbackend/internal/script"
 )
 
@@ -35,14 +34,9 @@ func (r *Request) finish(err error) {
 	r.result.Err = err
 	if r.notify != nil {
 		r.notify(r.result)
-		return
+	} else {
+		close(r.done)
 	}
-	// The caller has left, but the reply shows that the server is only slow. The outage's probe may
-	// still be connecting. A query does not count, because a Sentinel may have answered it.
-	if err == nil && r.query == nil && r.ctx.Err() != nil {
-		outage.Note(r.ctx, r.result.Sent, nil)
-	}
-	close(r.done)
 }
 
 // Wait returns the result, or an error once the request's context has ended.

@@ -15,20 +15,28 @@ import (
 	"github.com/locker/locker/redisbackend/internal/script"
 )
 
-// beforeCommand is a [redis.Limiter] that only observes.
-type beforeCommand func()
+// observer is a [redis.Limiter] that limits nothing.
+type observer struct {
+	sending func()
+	reply   chan error
+}
 
-func (f beforeCommand) Allow() error     { f(); return nil }
-func (beforeCommand) ReportResult(error) {}
+func (o observer) Allow() error           { o.sending(); return nil }
+func (o observer) ReportResult(err error) { o.reply <- err }
 
-// knownOutage returns a Tracker in an outage that its probe cannot end.
+// knownOutage returns a Tracker in an outage, whose probes prove nothing.
 func knownOutage(t *testing.T) *outage.Tracker {
 	t.Helper()
-	fail := func(context.Context) error { return locker.ErrUnavailable }
-	tracker := &outage.Tracker{Gate: backend.NewGate(), Probe: fail, Routine: func(error) time.Duration { return 0 }}
-	t.Cleanup(tracker.Gate.Wait)
-	t.Cleanup(func() { tracker.Gate.Close() })
-	_ = tracker.Read(t.Context(), fail)
+	tracker := &outage.Tracker{
+		Gate:    backend.NewGate(),
+		Probe:   func(context.Context) error { return context.Canceled },
+		Routine: func(error) time.Duration { return 0 },
+	}
+	t.Cleanup(func() {
+		tracker.Gate.Close()
+		tracker.Gate.Wait()
+	})
+	_ = tracker.Read(t.Context(), func(context.Context) error { return locker.ErrUnavailable })
 	return tracker
 }
 
@@ -46,48 +54,63 @@ func awaitsReply(n *Node) bool {
 	return n.queue.inFlight > 0
 }
 
+func repliedWith(err error, code string) bool {
+	if code == "" {
+		return err == nil
+	}
+	return HasCode(err, code)
+}
+
 func TestReplyAfterTheCallerHasLeft(t *testing.T) {
-	server := servertest.Redis(t, servertest.RedisOptions{Private: true})
 	store, err := script.NewStore("", time.Minute)
 	servertest.Must(t, err)
 	call := store.Inspect("k")
-	loader := Dial(Config{Redis: redis.Options{Addr: server.Addr}})
-	defer loader.Close()
-	servertest.Must(t, loader.Do(t.Context(), call)[0].Err) // an abandoned call would not supply its script
-
+	do := func(ctx context.Context, n *Node) { n.Do(ctx, call) }
+	submit := func(ctx context.Context, n *Node) { n.Submit(ctx, call, func(Result) {}) }
+	query := func(ctx context.Context, n *Node) {
+		_, _ = Query(ctx, n, func(ctx context.Context, c redis.UniversalClient) (string, error) { return c.Ping(ctx).Result() })
+	}
+	flush := func(ctx context.Context, c *redis.Client) error { return c.ScriptFlush(ctx).Err() }
+	forbid := func(ctx context.Context, c *redis.Client) error {
+		return c.ACLSetUser(ctx, "default", "-evalsha").Err()
+	}
 	for name, c := range map[string]struct {
 		send       func(context.Context, *Node)
+		before     func(context.Context, *redis.Client) error
+		code       string // of the reply, if that is an error
 		endsOutage bool
 	}{
-		"call": {
-			send:       func(ctx context.Context, n *Node) { n.Do(ctx, call) },
-			endsOutage: true,
-		},
-		"call to one server of a Redlock": {
-			send: func(ctx context.Context, n *Node) { n.Submit(ctx, call, func(Result) {}) },
-		},
-		"query to a Sentinel": {
-			send: func(ctx context.Context, n *Node) {
-				_, _ = Query(ctx, n, func(ctx context.Context, c redis.UniversalClient) (string, error) {
-					return c.Ping(ctx).Result()
-				})
-			},
-		},
+		"call":                    {send: do, endsOutage: true},
+		"call after a restart":    {send: do, before: flush, code: "NOSCRIPT", endsOutage: true},
+		"call that is refused":    {send: do, before: forbid, code: "NOPERM"},
+		"one server of a Redlock": {send: submit},
+		"query to a Sentinel":     {send: query},
 	} {
 		t.Run(name, func(t *testing.T) {
+			server := servertest.Redis(t, servertest.RedisOptions{Private: true})
+			admin := redis.NewClient(&redis.Options{Addr: server.Addr})
+			defer admin.Close()
+			_, err := Eval(t.Context(), admin, call) // caches the script
+			servertest.Must(t, err)
+			if c.before != nil {
+				servertest.Must(t, c.before(t.Context(), admin))
+			}
+
 			ctx, leave := context.WithCancel(t.Context())
 			defer leave()
-			client := redis.NewClient(&redis.Options{Addr: server.Addr, Limiter: beforeCommand(leave)})
+			seen := observer{sending: leave, reply: make(chan error, 1)}
+			client := redis.NewClient(&redis.Options{Addr: server.Addr, Limiter: seen})
 			defer client.Close()
 			n := Borrow(client, Config{Redis: *client.Options()})
 			defer n.Close()
-
 			tracker := knownOutage(t)
 			_ = tracker.Do(pace.Persist(ctx), func(ctx context.Context) error {
 				c.send(ctx, n)
-				<-ctx.Done()
 				return nil
 			})
+			if err := <-seen.reply; !repliedWith(err, c.code) {
+				t.Fatalf("the server replied %v, want the code %q", err, c.code)
+			}
 			for awaitsReply(n) {
 				time.Sleep(time.Millisecond)
 			}

@@ -8,6 +8,7 @@ import (
 
 	"github.com/redis/go-redis/v9"
 
+	"github.com/locker/locker/internal/backend/outage"
 	"github.com/locker/locker/internal/pace"
 	"github.com/locker/locker/redisbackend/internal/script"
 )
@@ -58,6 +59,7 @@ func (c *conn) send(batch []*Request) (again []*Request, usable bool) {
 		if err := r.result.Err; isStale(err) || isTimeout(err) {
 			usable = false
 		}
+		r.noteLateReply()
 		sendAgain := r.amend() || c.repeats(r) // both update r
 		if sendAgain {
 			rejected = rejected || isPassing(r.result.Err)
@@ -70,6 +72,17 @@ func (c *conn) send(batch []*Request) (again []*Request, usable bool) {
 		pace.Sleep(ctx, rejectionPause)
 	}
 	return again, usable
+}
+
+// noteLateReply ends an outage if the server has replied to a call that nobody waits for. The outage's
+// probe may still be connecting.
+func (r *Request) noteLateReply() {
+	// A query may have gone to a Sentinel, and a submitted call to a minority of a Redlock.
+	speaksForBackend := r.query == nil && r.notify == nil
+	served := r.result.Err == nil || HasCode(r.result.Err, "NOSCRIPT")
+	if speaksForBackend && served && r.ctx.Err() != nil {
+		outage.Note(r.ctx, r.result.Sent, nil)
+	}
 }
 
 // amend reports whether r should be sent again at once, and adds what the server lacked.

@@ -44,6 +44,12 @@ func TestCheckOnKubernetes(t *testing.T) {
 	}
 }
 
+// The test is not parallel, because an API server that starts keeps the processors busy.
+func TestSignalLimitsTheReleaseOnKubernetes(t *testing.T) {
+	server := servertest.Kubernetes(t)
+	testSignalLimitsTheRelease(t, server.Server, server.URL)
+}
+
 // TestCronJobOutlastsRestart runs the documented command while the API server is down.
 func TestCronJobOutlastsRestart(t *testing.T) {
 	t.Parallel()

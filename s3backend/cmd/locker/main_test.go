@@ -13,7 +13,9 @@ import (
 	"path/filepath"
 	"strings"
 	"sync/atomic"
+	"syscall"
 	"testing"
+	"time"
 
 	"github.com/aws/aws-sdk-go-v2/config"
 	"github.com/aws/aws-sdk-go-v2/service/s3"
@@ -53,6 +55,32 @@ func TestRun(t *testing.T) {
 	var held []struct{ Key string }
 	if err := json.Unmarshal([]byte(got), &held); err != nil || len(held) != 1 || held[0].Key != "deploy" {
 		t.Errorf("the job printed %q, want its own lock", got)
+	}
+}
+
+// Docker kills a container ten seconds after SIGTERM.
+func TestSignalLimitsTheRecordAndTheRelease(t *testing.T) {
+	servertest.Long(t)
+	server := servertest.S3(t)
+	run := exec.CommandContext(t.Context(), os.Args[0], "run", "--url", server.URL, "--key", "k", "--record", "--ttl", "1m",
+		"-c", "echo; exec sleep 60")
+	run.Env = append(os.Environ(), asCommand+"=1")
+	var said strings.Builder
+	run.Stderr = &said
+	stdout, err := run.StdoutPipe()
+	servertest.Must(t, err)
+	servertest.Must(t, run.Start())
+	_, err = stdout.Read(make([]byte, 1)) // the job has begun
+	servertest.Must(t, err)
+
+	servertest.Must(t, server.Pause(t.Context()))
+	defer func() { servertest.Must(t, server.Resume(t.Context())) }()
+	servertest.Must(t, run.Process.Signal(syscall.SIGTERM))
+	defer time.AfterFunc(10*time.Second, func() { _ = run.Process.Kill() }).Stop()
+	err = run.Wait()
+	status, _ := run.ProcessState.Sys().(syscall.WaitStatus)
+	if status.Signal() != syscall.SIGTERM || !strings.Contains(said.String(), "release not confirmed") {
+		t.Errorf("got %v and %q, want an exit in time that reports the release", err, said.String())
 	}
 }
 

@@ -45,6 +45,15 @@ func (p *pool) connect(ctx context.Context) (*sql.Conn, error) {
 	}
 }
 
+// pingTime estimates how long it takes to borrow an idle connection. On the application's pool, the driver
+// may ping it first.
+func (p *pool) pingTime() time.Duration {
+	if p.owned {
+		return 0
+	}
+	return time.Duration(p.replyTime.Load())
+}
+
 // borrowOpen waits briefly for a connection that is in use, after the server has refused a new one. It
 // returns nil if none becomes idle. Callers look one at a time, because those that lose a race for an
 // idle connection would dial again.

@@ -177,7 +177,7 @@ func (g *grouper[Request, Reply]) run(ctx context.Context, next *group[Request, 
 	if err != nil {
 		return
 	}
-	giveUp := time.AfterFunc(slowConnect, next.cancel)
+	giveUp := time.AfterFunc(slowConnect+g.pool.pingTime(), next.cancel)
 	defer giveUp.Stop()
 	replies, sent, err := tryInPlace(ctx, g.pool, place, free, func(c session) (map[string]Reply, error) {
 		giveUp.Stop()

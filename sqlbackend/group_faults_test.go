@@ -12,6 +12,9 @@ import (
 	"testing"
 	"time"
 
+	"github.com/jackc/pgx/v5"
+	"github.com/jackc/pgx/v5/stdlib"
+
 	"github.com/locker/locker"
 	"github.com/locker/locker/internal/servertest"
 	"github.com/locker/locker/sqlbackend"
@@ -100,6 +103,31 @@ func (d database) testGroupWithSilentDial(t *testing.T) {
 	awaitGathered(t, b, 2)
 	free()
 	wantHeld(t, b, succeed(t, calls...)...)
+}
+
+// A ping that takes no longer than a statement is no reason to break up a group.
+func (d database) testGroupOnSlowServer(t *testing.T) {
+	config, err := pgx.ParseConfig(d.server.URL)
+	check(t, err)
+	var slowPing atomic.Bool
+	db := stdlib.OpenDB(*config, stdlib.OptionResetSession(func(context.Context, *pgx.Conn) error {
+		if slowPing.Load() {
+			time.Sleep(400 * time.Millisecond)
+		}
+		return nil
+	}))
+	defer db.Close()
+	b, err := sqlbackend.New(t.Context(), db, d.dialect, sqlbackend.Options{Table: "slow"})
+	check(t, err)
+	defer b.Close()
+	d.exec(t, `CREATE FUNCTION dawdle() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN PERFORM pg_sleep(2); RETURN NULL; END $$;
+		CREATE TRIGGER dawdle AFTER INSERT ON slow FOR EACH ROW WHEN (NEW.lock_key = 'late') EXECUTE FUNCTION dawdle()`)
+	acquire(t, b, "late")
+	slowPing.Store(true)
+	succeed(t, acquireInGroup(t, b, requests("a", "b")...)...)
+	if n := d.count(t, "(SELECT DISTINCT xmin::text FROM slow WHERE lock_key <> 'late') commits"); n != 1 {
+		t.Errorf("the grants took %d commits", n)
+	}
 }
 
 // The caller that has started a group is no different from the others.

@@ -38,11 +38,12 @@ type pool struct {
 	tag      string // starts every statement, so that it can be found among the server's
 	activity string // the statement that lists those
 
-	followsDefault atomic.Bool // see stopWaitingForStandby
-	maySetLevel    atomic.Bool // see atReadCommitted
-	hasConnected   atomic.Bool // see connect
-	borrowing      sync.Mutex  // see borrowOpen
-	shortage       shortage    // see blame
+	followsDefault atomic.Bool  // see stopWaitingForStandby
+	maySetLevel    atomic.Bool  // see atReadCommitted
+	hasConnected   atomic.Bool  // see connect
+	borrowing      sync.Mutex   // see borrowOpen
+	shortage       shortage     // see blame
+	replyTime      atomic.Int64 // how long the latest successful statement took; see pingTime
 
 	mu      sync.Mutex
 	sent    map[*flight]time.Time // when each was sent, or last seen on the server
@@ -264,6 +265,7 @@ func tryInPlace[T any](ctx context.Context, p *pool, place int, free func(), sen
 			untrack()
 			if err == nil { // even if the caller has left: the outage's probe may still be connecting
 				outage.Note(ctx, f.sent, nil)
+				p.replyTime.Store(int64(time.Since(f.sent)))
 			}
 		}
 		if err != nil && detached.Err() != nil {

@@ -103,7 +103,9 @@ const lateReply = 1800 * time.Millisecond
 func (s *scene) patientBesideImpatient() error {
 	s.net.slow(lateReply)
 	defer s.net.slow(0)
-	defer s.every(500*time.Millisecond, func(key string) {
+	// These calls also keep a table's connections busy. Its watchdog would close idle ones, and a login
+	// at this speed can exceed the limit for connecting.
+	defer s.every(300*time.Millisecond, func(key string) {
 		_ = s.client.Do(s.ctx, key, idle, locker.WithWait(time.Second)) // it is meant to fail
 	})()
 	sleep(s.ctx, outage.Pause+2*time.Second)

@@ -17,6 +17,8 @@ const (
 	redialDelay = 100 * time.Millisecond
 	// idlePoll is how often borrowOpen looks for an idle connection.
 	idlePoll = time.Millisecond
+	// maxPingTime limits pingTime, because the latest statement may have waited for a row.
+	maxPingTime = 3 * time.Second
 )
 
 // connect returns an idle connection or a new one. A silent server that has worked before may only be
@@ -45,13 +47,13 @@ func (p *pool) connect(ctx context.Context) (*sql.Conn, error) {
 	}
 }
 
-// pingTime estimates how long it takes to borrow an idle connection. On the application's pool, the driver
-// may ping it first.
+// pingTime estimates how long a driver may take to ping an idle connection before it lends it. It is
+// zero if there is none.
 func (p *pool) pingTime() time.Duration {
-	if p.owned {
+	if p.db.Stats().Idle == 0 {
 		return 0
 	}
-	return time.Duration(p.replyTime.Load())
+	return min(time.Duration(p.replyTime.Load()), maxPingTime)
 }
 
 // borrowOpen waits briefly for a connection that is in use, after the server has refused a new one. It

@@ -16,8 +16,8 @@ import (
 // maxGroup is the most keys in one statement. It bounds the calls that one failure affects.
 const maxGroup = 64
 
-// slowConnect is how long a group that has a place waits for its connection. Its members then go alone,
-// because the other connections may be working.
+// slowConnect is how long a group that has a place waits for its connection, besides pool.pingTime. Its
+// members then go alone, because the other connections may be working.
 const slowConnect = 250 * time.Millisecond
 
 // slowReply is how long the withdrawal of a member that has left waits for the group's reply. On a slow

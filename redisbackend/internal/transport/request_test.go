@@ -108,7 +108,7 @@ func TestReplyAfterTheCallerHasLeft(t *testing.T) {
 				c.send(ctx, n)
 				return nil
 			})
-			if err := <-seen.reply; !repliedWith(err, c.code) {
+			if err := servertest.Receive(t, seen.reply); !repliedWith(err, c.code) {
 				t.Fatalf("the server replied %v, want the code %q", err, c.code)
 			}
 			for awaitsReply(n) {

@@ -7,7 +7,7 @@ require (
 	github.com/aws/aws-sdk-go-v2/config v1.33.26
 	github.com/aws/aws-sdk-go-v2/service/s3 v1.116.1
 	github.com/aws/smithy-go v1.28.11
-	github.com/locker/locker v0.0.0-20261230042226-289ac709c5d2
+	github.com/locker/locker v0.0.0-20261230061610-04def116823f
 	golang.org/x/sync v0.25.0
 )
 

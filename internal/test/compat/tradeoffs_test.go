@@ -19,7 +19,7 @@ type tradeoff struct {
 //
 // The third is an application's pgx pool with four places and replies after 1.8 s, where a statement can
 // take half of a call's 10 s. Beside three or four impatient calls a second, patient calls fail more often
-// than on 6ed6cea. At higher rates they fail less often.
+// than on 6ed6cea, which gave the table's clean-up no share of the places.
 var tradeoffs = []tradeoff{
 	{
 		release3, `^permits/wrapped/free=0/`, requests,

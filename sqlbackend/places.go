@@ -4,6 +4,7 @@ import (
 	"container/list"
 	"context"
 	"sync"
+	"sync/atomic"
 )
 
 // priority orders the statements that wait for a place.
@@ -29,6 +30,8 @@ type places struct {
 	waiting [priorities]list.List // of chan int
 
 	overtakes int // of a waiting clean-up, since it was last served
+	// slow ends the clean-up's share. On a slow server, calls would run out of time while it holds a place.
+	slow atomic.Bool
 }
 
 func newPlaces(n int) *places {
@@ -92,7 +95,7 @@ func (s *places) next() (_ priority, ok bool) {
 	switch {
 	case first == priorities:
 		return 0, false
-	case first == renewing, s.waiting[collecting].Len() == 0:
+	case first == renewing, s.waiting[collecting].Len() == 0, s.slow.Load():
 		return first, true
 	case first == collecting, s.overtakes == maxOvertakes:
 		s.overtakes = 0

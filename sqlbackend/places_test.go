@@ -6,6 +6,7 @@ import (
 	"sync"
 	"testing"
 	"testing/synctest"
+	"time"
 
 	"github.com/locker/locker/internal/faketime"
 )
@@ -59,6 +60,33 @@ func TestCleanUpGetsAShareBehindRenewals(t *testing.T) {
 			times(6, reading))
 		if !slices.Equal(served, want) {
 			t.Errorf("served in the order %v, want %v", served, want)
+		}
+	})
+}
+
+func TestCleanUpHasNoShareWhileTheServerIsSlow(t *testing.T) {
+	const slowReads, quickReads = 10, 10
+	faketime.Test(t, func(t *testing.T) {
+		p := &pool{places: newPlaces(1)}
+		place, _ := p.places.take(t.Context(), reading)
+		var served []priority
+		var waiters sync.WaitGroup
+		for _, waiter := range append(slices.Repeat([]priority{reading}, slowReads+quickReads), collecting) {
+			waiters.Go(func() {
+				place, _ := p.places.take(t.Context(), waiter)
+				served = append(served, waiter)
+				if len(served) == slowReads {
+					p.noteReplyTime(300 * time.Millisecond)
+				}
+				p.places.put(place)
+			})
+		}
+		synctest.Wait()
+		p.noteReplyTime(1800 * time.Millisecond)
+		p.places.put(place)
+		waiters.Wait()
+		if got, want := slices.Index(served, collecting), slowReads+maxOvertakes; got != want {
+			t.Errorf("the clean-up follows %d reads, want %d", got, want)
 		}
 	})
 }

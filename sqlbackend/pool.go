@@ -14,6 +14,7 @@ import (
 	"github.com/locker/locker/internal/backend"
 	"github.com/locker/locker/internal/backend/outage"
 	"github.com/locker/locker/internal/backend/sqlerr"
+	"github.com/locker/locker/internal/pace"
 )
 
 // pool runs statements on a *sql.DB, and limits how many of them the server has at once.
@@ -265,7 +266,7 @@ func tryInPlace[T any](ctx context.Context, p *pool, place int, free func(), sen
 			untrack()
 			if err == nil { // even if the caller has left: the outage's probe may still be connecting
 				outage.Note(ctx, f.sent, nil)
-				p.replyTime.Store(int64(time.Since(f.sent)))
+				p.noteReplyTime(time.Since(f.sent))
 			}
 		}
 		if err != nil && detached.Err() != nil {
@@ -285,6 +286,11 @@ func tryInPlace[T any](ctx context.Context, p *pool, place int, free func(), sen
 		sent = decided.Swap(true) // if send has not been called, it now never will be
 		return zero, sent, ctx.Err()
 	}
+}
+
+func (p *pool) noteReplyTime(took time.Duration) {
+	p.replyTime.Store(int64(took))
+	p.places.slow.Store(took > pace.Silence)
 }
 
 // tagFor returns a tag that no other statement in flight has. If possible it belongs to the connection,

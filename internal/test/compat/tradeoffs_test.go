@@ -13,13 +13,9 @@ type tradeoff struct {
 	reason    string
 }
 
-// Three more are left alone, and have no workload. A call that begins just after a server's return can fail
+// Two more are left alone, and have no workload. A call that begins just after a server's return can fail
 // if reconnecting takes longer than its single attempt of 1.5 s, or while the application's go-redis client
 // waits to redial. Until 6ed6cea it waited, as did every other call in an outage: see lateCalls.
-//
-// The third is an application's pgx pool with four places and replies after 1.8 s, where a statement can
-// take half of a call's 10 s. Beside three or four impatient calls a second, patient calls fail more often
-// than on 6ed6cea, which gave the table's clean-up no share of the places.
 var tradeoffs = []tradeoff{
 	{
 		release3, `^permits/wrapped/free=0/`, requests,

@@ -55,7 +55,8 @@ type Options struct {
 	// Prefix starts every key. End it with a slash, so that it is not a prefix of another
 	// application's. The default is DefaultPrefix.
 	Prefix string
-	// Logger receives a warning if an endpoint does not reply to New. Nil discards it.
+	// Logger receives a warning if an endpoint refuses the connection or does not reply within a second.
+	// The warning can come after New has returned. Nil discards it.
 	Logger *slog.Logger
 }
 
@@ -126,13 +127,14 @@ func (b *Backend) checkServer(ctx context.Context, logger *slog.Logger) error {
 	if err := b.conn.Connect(ctx); err != nil {
 		return err
 	}
-	unknown, err := b.conn.Survey(ctx)
-	if err != nil {
-		return err
+	warn := func(failed []string) {
+		if logger != nil {
+			logger.WarnContext(ctx, "some etcd endpoints did not reply, so the others are used",
+				"backend", name, "endpoints", strings.Join(failed, ","))
+		}
 	}
-	if len(unknown) > 0 && logger != nil {
-		logger.WarnContext(ctx, "some etcd endpoints did not reply, so the others are used",
-			"backend", name, "endpoints", strings.Join(unknown, ","))
+	if err := b.conn.Survey(ctx, warn); err != nil {
+		return err
 	}
 	var proxyErr, accessErr, leaseErr error
 	var checks sync.WaitGroup

@@ -3,7 +3,6 @@ package rpc
 import (
 	"context"
 	"errors"
-	"maps"
 	"slices"
 	"time"
 )
@@ -36,17 +35,20 @@ var ErrMixed = errors.New("the endpoints belong to different etcd clusters, whic
 type identity struct {
 	endpoint string
 	cluster  uint64
+	failed   bool // it has refused, or was silent for all of surveyTimeout
 }
 
-// Survey asks every endpoint for its cluster ID, and fails if one differs. It returns the endpoints
-// that have not told theirs.
+// Survey asks every endpoint for its cluster ID, and fails if one differs.
 //
 // It does not wait long for a minority. The majority decides which cluster is used, and a later
 // reply from another one makes [Conn.Mixed] fail.
-func (c *Conn) Survey(ctx context.Context) (unknown []string, _ error) {
+//
+// If endpoints fail, it calls report once. That can be after Survey has returned, because an endpoint
+// that is later than the others may only be busy or far away. One that Close cuts short has not failed.
+func (c *Conn) Survey(ctx context.Context, report func(failed []string)) error {
 	endpoints := slices.Compact(slices.Sorted(slices.Values(c.client.Endpoints())))
 	if len(endpoints) <= 1 { // Verify sees all there is to see
-		return nil, nil
+		return nil
 	}
 	began, identities := time.Now(), c.identifyAll(endpoints)
 	limit := surveyTimeout
@@ -56,42 +58,68 @@ func (c *Conn) Survey(ctx context.Context) (unknown []string, _ error) {
 	timer := time.NewTimer(limit)
 	defer timer.Stop()
 
-	known := make(map[string]uint64)
+	var results []identity
+	var clusters []uint64
 collect:
 	for range endpoints {
 		select {
 		case id := <-identities:
+			results = append(results, id)
 			if id.cluster == 0 {
 				continue
 			}
-			known[id.endpoint] = id.cluster
+			clusters = append(clusters, id.cluster)
 			took := time.Since(began)
-			wait := waitForOthers(len(known), len(endpoints), took)
+			wait := waitForOthers(len(clusters), len(endpoints), took)
 			timer.Reset(min(wait, limit-took))
 		case <-timer.C:
 			break collect
 		case <-ctx.Done():
-			return nil, ctx.Err()
+			return ctx.Err()
 		}
 	}
-	if !c.agree(slices.Collect(maps.Values(known))) {
-		return nil, ErrMixed
+	if !c.agree(clusters) {
+		return ErrMixed
 	}
-	return slices.DeleteFunc(endpoints, func(endpoint string) bool { return known[endpoint] != 0 }), nil
+	if len(results) == len(endpoints) {
+		reportFailures(results, report)
+		return nil
+	}
+	c.gate.Go(func(context.Context) { // Close ends the requests that this waits for
+		for len(results) < len(endpoints) {
+			results = append(results, <-identities)
+		}
+		reportFailures(results, report)
+	})
+	return nil
+}
+
+func reportFailures(results []identity, report func(failed []string)) {
+	var failed []string
+	for _, id := range results {
+		if id.failed {
+			failed = append(failed, id.endpoint)
+		}
+	}
+	if len(failed) > 0 {
+		slices.Sort(failed)
+		report(failed)
+	}
 }
 
 // identifyAll asks the endpoints in the background, and delivers one identity for each.
 func (c *Conn) identifyAll(endpoints []string) <-chan identity {
 	identities := make(chan identity, len(endpoints))
 	for _, endpoint := range endpoints {
-		c.gate.Go(func(ctx context.Context) {
-			ctx, cancel := context.WithTimeout(ctx, surveyTimeout)
+		c.gate.Go(func(lifetime context.Context) {
+			ctx, cancel := context.WithTimeout(lifetime, surveyTimeout)
 			defer cancel()
 			cluster := c.identify(ctx, endpoint).GetClusterId()
 			if !c.sameCluster(cluster) {
 				c.noteOtherCluster()
 			}
-			identities <- identity{endpoint, cluster}
+			closed := lifetime.Err() != nil
+			identities <- identity{endpoint: endpoint, cluster: cluster, failed: cluster == 0 && !closed}
 		})
 	}
 	return identities

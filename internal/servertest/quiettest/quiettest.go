@@ -31,13 +31,18 @@ func (l *Log) Write(line []byte) (int, error) {
 	return l.text.Write(line)
 }
 
+// String returns what was logged.
+func (l *Log) String() string {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return l.text.String()
+}
+
 // WantEmpty fails the test if anything was logged.
 func (l *Log) WantEmpty(t *testing.T) {
 	t.Helper()
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	if l.text.Len() > 0 {
-		t.Errorf("the log is not empty:\n%s", &l.text)
+	if text := l.String(); text != "" {
+		t.Errorf("the log is not empty:\n%s", text)
 	}
 }
 

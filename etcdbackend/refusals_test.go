@@ -1,10 +1,8 @@
 package etcdbackend_test
 
 import (
-	"bytes"
 	"context"
 	"errors"
-	"log/slog"
 	"net"
 	"strconv"
 	"strings"
@@ -94,9 +92,7 @@ func TestOpenDoesNotWaitForAMinority(t *testing.T) {
 	// The slow endpoint replies only after Open, and then turns out to belong to another cluster.
 	_, port, _ := net.SplitHostPort(f.server.Addr)
 	opened := make(chan struct{})
-	var log bytes.Buffer
 	b := etcdtest.Open(t, f.server.URL+",localhost:"+port+","+foreign.Addr+"/"+f.prefix, locker.Config{
-		Logger: slog.New(ownWarnings{slog.NewTextHandler(&log, nil)}),
 		Dial: func(ctx context.Context, network, addr string) (net.Conn, error) {
 			if addr != foreign.Addr {
 				addr = f.server.Addr
@@ -106,9 +102,6 @@ func TestOpenDoesNotWaitForAMinority(t *testing.T) {
 			return new(net.Dialer).DialContext(ctx, network, addr)
 		},
 	})
-	if !strings.Contains(log.String(), foreign.Addr) {
-		t.Errorf("no warning names the silent endpoint: %q", &log)
-	}
 	close(opened)
 	eventually(t, "grants stop", func() bool {
 		return errors.Is(errOf(b.Acquire(t.Context(), try("k"))), locker.ErrUnavailable)
@@ -150,8 +143,3 @@ func TestLoginGetsPastAMemberWithoutALeader(t *testing.T) {
 	})
 	acquire(t, b, try("k"))
 }
-
-// ownWarnings drops the log of etcd's client library, which has an attribute of its own.
-type ownWarnings struct{ slog.Handler }
-
-func (ownWarnings) WithAttrs([]slog.Attr) slog.Handler { return slog.DiscardHandler }

@@ -4,6 +4,7 @@ package command
 
 import (
 	"bytes"
+	"io"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -14,6 +15,7 @@ import (
 	"time"
 
 	"github.com/locker/locker/internal/servertest"
+	"github.com/locker/locker/internal/servertest/quiettest"
 	"golang.org/x/sys/unix"
 )
 
@@ -234,12 +236,16 @@ func TestAnotherUsersRights(t *testing.T) {
 	s.SysProcAttr = &syscall.SysProcAttr{ // like a user who may use sudo
 		Credential: &syscall.Credential{Uid: 50001, Gid: 50001}, AmbientCaps: []uintptr{unix.CAP_SETUID},
 	}
+	const warning = "(sleep) runs as another user"
+	var live quiettest.Log // unlike s.err, it can be read while locker runs
+	s.Stderr = io.MultiWriter(&s.err, &live)
 	s.begin()
 	pid, err := strconv.Atoi(exists(t, file))
 	if err != nil {
 		t.Fatal(err)
 	}
 	run(t, locks, "break", "--yes", "job").ends(0, "revoked")
+	eventually(t, "it warns", func() bool { return strings.Contains(live.String(), warning) })
 	select {
 	case <-s.done:
 		t.Errorf("it did not wait for the command, and said %q", s.err.String())
@@ -247,7 +253,7 @@ func TestAnotherUsersRights(t *testing.T) {
 	}
 	signalTo(t, pid, unix.SIGKILL)
 	s.ends(76, "undone")
-	if said := s.err.String(); strings.Count(said, "(sleep) runs as another user") != 1 {
+	if said := s.err.String(); strings.Count(said, warning) != 1 {
 		t.Errorf("it said %q", said)
 	}
 }

@@ -132,7 +132,12 @@ func blip(t *trial) {
 
 		net.Cut()
 		t.pass(t.TTL / 3) // half of what a lock can survive
-		t.mustBeHeld(observer, lock.Key())
+		observed := make(chan struct{})
+		t.spawn(func() {
+			defer close(observed)
+			t.mustBeHeld(observer, lock.Key())
+		})
+		t.wait(observed, t.TTL/10) // a slow observer must not make the outage outlast the lock
 		if withReset {
 			net.Reset()
 		}
@@ -140,6 +145,7 @@ func blip(t *trial) {
 		net.Heal()
 		t.eventually(t.TTL/3+t.slack, "the lock is renewed after a short outage", func() bool { return spy.renewals.Load() > renewals })
 		t.pass(t.TTL / 2)
+		<-observed
 		t.mustBeHeld(observer, lock.Key())
 		if lock.Token() != token {
 			t.Errorf(Fencing, "the token changed from %d to %d during a short outage", token, lock.Token())

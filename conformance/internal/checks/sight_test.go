@@ -79,3 +79,11 @@ func TestSlowRestartIsNotAPass(t *testing.T) {
 		saw(t, r, Skipped, "too slow to restart")
 	}
 }
+
+func TestSlowObserverDoesNotProlongABlip(t *testing.T) {
+	onFakeClock(t, func(t *testing.T) {
+		s := newTestSuite(t, remoteHarness("", "", 0))
+		s.Harness = repliesLate(s.Harness, 7*s.TTL/10, true)
+		saw(t, s.once(t.Context(), checksNamed(t, "blip")[0]), Passed)
+	})
+}

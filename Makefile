@@ -60,7 +60,7 @@ TIERED = $(shell go list -f '{{.ImportPath}} {{.TestImports}} {{.XTestImports}}'
 # Packages run two at a time, with their own kind: tests on a fake clock keep a processor busy but do not mind delays,
 # and tests on servers mostly wait. Those that build programs or keep both processors busy run alone.
 FAKE_CLOCK := job conformance/internal/mutation internal/test/client
-ALONE := kubebackend redisbackend sqlbackend internal/test/compat internal/test/routine torture
+ALONE := kubebackend redisbackend sqlbackend internal/command internal/test/compat internal/test/routine torture
 WAITING = $(filter-out $(addprefix %/locker/,$(FAKE_CLOCK) $(ALONE)),$(TIERED))
 
 test-long: setup bin/kube-apiserver ## run the long tier of the root module

@@ -5,7 +5,6 @@ import (
 	"log/slog"
 	"slices"
 	"strings"
-	"sync/atomic"
 
 	"github.com/redis/go-redis/v9/logging"
 
@@ -20,8 +19,7 @@ func silenceClientLibraries() { logging.Disable() }
 // Those that name a key report a failure of this run, and one about a publication reports harm that
 // this run has done. The others describe the server, and are advice unless they name a risk.
 type warningHandler struct {
-	printed *atomic.Int64 // the number of warnings
-	attrs   []slog.Attr
+	attrs []slog.Attr
 }
 
 func (warningHandler) Enabled(_ context.Context, level slog.Level) bool {
@@ -58,7 +56,6 @@ func (h warningHandler) Handle(_ context.Context, record slog.Record) error {
 	if len(details) > 0 {
 		record.Message += " (" + strings.Join(details, ", ") + ")"
 	}
-	h.printed.Add(1)
 	report("%s", record.Message)
 	return nil
 }

@@ -12,7 +12,6 @@ import (
 	"slices"
 	"strconv"
 	"strings"
-	"sync/atomic"
 	"time"
 
 	"github.com/locker/locker"
@@ -23,7 +22,6 @@ import (
 type job struct {
 	runOptions
 	signals  supervise.Signals
-	warnings atomic.Int64      // how many the library has logged
 	expiring chan *locker.Lock // receives a lock whose grace period has begun
 
 	locks   []*locker.Lock // in the order of keys; nil until all are held
@@ -42,7 +40,7 @@ func newJob(o runOptions) *job {
 }
 
 func (j *job) run(ctx context.Context, t target) error {
-	logger := slog.New(warningHandler{printed: &j.warnings})
+	logger := slog.New(warningHandler{})
 	stop := j.handleSignals(func(err error) { os.Exit(exitCode(err)) }) // there is nothing to release yet
 	l, wait, err := t.connect(ctx, logger, j.wait)
 	stop()
@@ -186,13 +184,9 @@ func (j *job) valid() bool {
 	return !slices.ContainsFunc(j.locks, func(l *locker.Lock) bool { return l.Err() != nil })
 }
 
-// explainWait says why a long wait lasts, unless the backend has logged a reason.
+// explainWait says what a long wait is for.
 func (j *job) explainWait(l locker.Locker) (stop func()) {
-	before := j.warnings.Load()
 	return afterLongWait(func(ctx context.Context) {
-		if j.warnings.Load() > before {
-			return
-		}
 		if what := j.awaited(ctx, l); ctx.Err() == nil {
 			printMessage("waiting for %s", what)
 		}

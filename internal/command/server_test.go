@@ -177,6 +177,7 @@ func TestNewRedlock(t *testing.T) {
 	run(t, "/unused", "status", "--url", url, "k").ends(64, "records")
 	x := atTerminal(t, "/unused", program, "run", "--url", url, "true")
 	x.expect("quarantined")
+	x.expect(`waiting for "true"`) // a warning does not replace the notice
 }
 
 func TestSignalDuringMinHold(t *testing.T) {

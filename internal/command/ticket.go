@@ -7,7 +7,6 @@ import (
 	"fmt"
 	"log/slog"
 	"os/signal"
-	"sync/atomic"
 	"syscall"
 	"time"
 
@@ -84,7 +83,7 @@ func acquireTicket(ctx context.Context, cmd *cli.Command) error {
 	if err != nil {
 		return err
 	}
-	logger := slog.New(warningHandler{printed: new(atomic.Int64)})
+	logger := slog.New(warningHandler{})
 	l, wait, err := t.connect(ctx, logger, cmd.Duration("wait"))
 	if err != nil {
 		return err

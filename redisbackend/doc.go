@@ -64,7 +64,7 @@
 // synced.
 //
 // A grant or a renewal needs a majority. Any two majorities share a server, so two leases cannot be
-// valid at once. Each server releases, withdraws and breaks as above. Its other writes are:
+// valid at once. Each server releases, withdraws, breaks and forgets as above. Its other writes are:
 //
 //   - A mark records since when the server has lost no data. Until [RedlockOptions.Quarantine] has
 //     passed since then, which outlasts every TTL, the server abstains. Checks: restart-without-data,

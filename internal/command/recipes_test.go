@@ -138,7 +138,8 @@ func TestMigrationRecipe(t *testing.T) {
 	t.Parallel()
 	host, port, err := net.SplitHostPort(servertest.Postgres(t, servertest.PostgresOptions{Private: true}).Addr)
 	servertest.Must(t, err)
-	env := "export PGUSER=postgres PGHOST=" + host + " PGPORT=" + port + "; "
+	// A developer's PGSERVICE or PGHOSTADDR would select another server.
+	env := "unset PGSERVICE PGHOSTADDR; export PGUSER=postgres PGHOST=" + host + " PGPORT=" + port + "; "
 	createdb, migrate, _ := strings.Cut(strings.ReplaceAll(recipe(t, "sql.md", "Migrations under a lock"), "db1", host), "\n")
 	migrate = strings.TrimSpace(migrate)
 
@@ -146,8 +147,8 @@ func TestMigrationRecipe(t *testing.T) {
 	j.write("migrate", `#!/bin/sh
 		mkdir failed 2>/dev/null && exit 9
 		echo begin; echo $LOCKER_KEY >key
-		psql -Xq -c 'DROP SCHEMA public CASCADE; CREATE SCHEMA public' && sleep 1 && echo end`)
-	j.prints(env+createdb, 0, "")
+		psql -Xq -d locker_test_app -c 'DROP SCHEMA public CASCADE; CREATE SCHEMA public' && sleep 1 && echo end`)
+	j.prints(env+"createdb locker_test_app && "+createdb, 0, "")
 	j.prints(env+migrate, 9, "")
 	j.prints(env+migrate+" & "+migrate+"; wait", 0, "begin\nend\nbegin\nend\n")
 

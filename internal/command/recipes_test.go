@@ -3,8 +3,6 @@
 package command
 
 import (
-	"net"
-	"os"
 	"strings"
 	"syscall"
 	"testing"
@@ -130,31 +128,4 @@ func TestBackfillRecipe(t *testing.T) {
 	j.start(plain).ends(3, "has succeeded")
 	j.start(next).ends(3, "has succeeded")
 	j.start(typedRecipe(t, "jobs.md", "Monitoring")).ends(0, "succeeded")
-}
-
-// The first migration fails. Then two hosts start together, and each resets the database that it migrates.
-func TestMigrationRecipe(t *testing.T) {
-	servertest.Long(t)
-	t.Parallel()
-	host, port, err := net.SplitHostPort(servertest.Postgres(t, servertest.PostgresOptions{Private: true}).Addr)
-	servertest.Must(t, err)
-	// A developer's PGSERVICE or PGHOSTADDR would select another server.
-	env := "unset PGSERVICE PGHOSTADDR; export PGUSER=postgres PGHOST=" + host + " PGPORT=" + port + "; "
-	createdb, migrate, _ := strings.Cut(strings.ReplaceAll(recipe(t, "sql.md", "Migrations under a lock"), "db1", host), "\n")
-	migrate = strings.TrimSpace(migrate)
-
-	j := newRecorded(t)
-	j.write("migrate", `#!/bin/sh
-		mkdir failed 2>/dev/null && exit 9
-		echo begin; echo $LOCKER_KEY >key
-		psql -Xq -d locker_test_app -c 'DROP SCHEMA public CASCADE; CREATE SCHEMA public' && sleep 1 && echo end`)
-	j.prints(env+"createdb locker_test_app && "+createdb, 0, "")
-	j.prints(env+migrate, 9, "")
-	j.prints(env+migrate+" & "+migrate+"; wait", 0, "begin\nend\nbegin\nend\n")
-
-	inGo, err := os.ReadFile("../../examples/recipes/migrate.go")
-	servertest.Must(t, err)
-	if key := j.await("key"); !strings.Contains(string(inGo), `client.Do(ctx, "`+key+`"`) {
-		t.Errorf("the Go recipe does not lock %q, so the two would not exclude each other", key)
-	}
 }

@@ -44,12 +44,12 @@ var outages = map[string]func(*caller) experience{
 }
 
 // TestOutages measures how long callers wait for a failing server, and how many of their calls succeed,
-// in the releases since aa30b7e and in the working tree. The working tree must not be clearly worse than
+// in the [baselines] and in the working tree. The working tree must not be clearly worse than
 // any, except as listed in [tradeoffs].
 func TestOutages(t *testing.T) {
 	servertest.Long(t)
 	watchSources(t)
-	compared := since(release4)
+	compared := baselines(release4)
 	versions := []version{currentPeer(t)}
 	for _, r := range compared {
 		versions = append(versions, r.buildPeer(t))

@@ -4,6 +4,7 @@ import (
 	"archive/zip"
 	"crypto/rand"
 	"errors"
+	"flag"
 	"fmt"
 	"io/fs"
 	"os"
@@ -32,11 +33,20 @@ var (
 	release4 = &release{commit: "aa30b7e540092d7d8afc8d558b750a5524aaa62f", format: 4}
 	release5 = &release{commit: "6ed6cea03965abffb9020cdfce44926808089a03", format: 5}
 	release6 = &release{commit: "95a3b80109f10acf94990273c3e40fd5156acbd7", format: 5}
-	releases = []*release{release1, release2, release3, release4, release5, release6}
+	release7 = &release{commit: "97ccf1a0c5387c4b9a806bd9d97b1ca78e1a2894", format: 5}
+	releases = []*release{release1, release2, release3, release4, release5, release6, release7}
 )
 
-// since returns first and the later releases.
-func since(first *release) []*release { return releases[slices.Index(releases, first):] }
+var older = flag.Bool("older", false, "compares behavior with older releases too, and not only with the latest")
+
+// baselines returns the releases with which a test compares behavior: the latest, or with -older all
+// from oldest on.
+func baselines(oldest *release) []*release {
+	if *older {
+		return releases[slices.Index(releases, oldest):]
+	}
+	return releases[len(releases)-1:]
+}
 
 func (r *release) String() string { return r.commit[:7] }
 

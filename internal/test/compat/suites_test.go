@@ -45,16 +45,12 @@ var suites = []suite{
 // out too, because a release's test would only run today's checks again.
 const notBehavior = `^Test(API|Modules|Imports|Links|Snippets|Guarantees|Readme.*|Document.*|.*Conformance.*)$`
 
-// TestReleasedSuites runs the black-box tests and examples of the last two releases against the
-// working tree, and with -servers those of all since aa30b7e. Only those in [outdated] may fail.
+// TestReleasedSuites runs the black-box tests and examples of the [baselines] against the working
+// tree. Only those in [outdated] may fail.
 func TestReleasedSuites(t *testing.T) {
 	servertest.Long(t)
 	watchSources(t)
-	compared := releases[len(releases)-2:]
-	if *allSuites {
-		compared = since(release4)
-	}
-	for _, r := range compared {
+	for _, r := range baselines(release4) {
 		t.Run(r.String(), func(t *testing.T) {
 			var complete, examples []string
 			for _, s := range suites {

@@ -13,9 +13,18 @@ type tradeoff struct {
 	reason    string
 }
 
-// Two more are left alone, and have no workload. A call that begins just after a server's return can fail
-// if reconnecting takes longer than its single attempt of 1.5 s, or while the application's go-redis client
-// waits to redial. Until 6ed6cea it waited, as did every other call in an outage: see lateCalls.
+// tradeoffs lists those that a workload measures. These have no workload:
+//
+//   - A call that begins just after a server's return can fail if reconnecting takes longer than its single
+//     attempt of 1.5 s, or while the application's go-redis client waits to redial. To wait for that, it
+//     would have to wait in every outage: see lateCalls.
+//   - If a run with a record gets SIGTERM as the server begins a pause of 8.5 s, its lock is left to expire.
+//     The command stops trying after 6 s, so that it exits well before Docker would kill it.
+//   - If a job works on periods ahead of the clock, a manual start for the current period is refused, and
+//     "status --max-age" then fails. The record looks like that of a schedule that a mistyped date blocks.
+//   - With a release timeout of 1 s, callers that give up leave their keys to expire if the reply to their
+//     group is lost on a PostgreSQL table. A withdrawal waits 3 s for that reply, because on a slow server
+//     its own statements would crowd out other calls.
 var tradeoffs = []tradeoff{
 	{
 		release3, `^permits/wrapped/free=0/`, requests,

@@ -19,12 +19,12 @@ import (
 
 var workloads = flag.String("workloads", "", "limits TestWorkloads to names that match, such as rival/polling")
 
-// TestWorkloads runs the same workloads on the releases since 6cd1220 and on the working tree. The working
+// TestWorkloads runs the same workloads on the [baselines] and on the working tree. The working
 // tree must not be clearly worse than any, except as listed in [tradeoffs].
 func TestWorkloads(t *testing.T) {
 	servertest.Long(t)
 	watchSources(t)
-	compared := since(release3)
+	compared := baselines(release3)
 	programs := []string{build(t, repoRoot, "./internal/test/compat/workload/cmd")}
 	for _, r := range compared {
 		programs = append(programs, r.buildWith(t, "workload"))

@@ -13,6 +13,7 @@ import (
 
 	"github.com/locker/locker/casbackend"
 	"github.com/locker/locker/internal/backend"
+	"github.com/locker/locker/internal/backend/sqlerr"
 )
 
 const (
@@ -90,9 +91,23 @@ func (s *store) putAlone(ctx context.Context, w write) error {
 		case rows == 0:
 			err = casbackend.ErrConflict
 		}
+		isMySQLInsert := w.old == "" && !s.sql.postgres
+		if isMySQLInsert && classify(err) == sqlerr.RolledBack {
+			s.createFloor(c)
+		}
 		return rows, err
 	})
 	return s.explain(err)
+}
+
+// createFloor gives the floor a row with token 0, which means the same as none. It leaves an existing
+// row as it is.
+//
+// An insert reads the floor with a shared lock. While that row is missing, InnoDB locks the gap in its
+// place, and inserts into that gap keep deadlocking. Creating the row at Open would not be enough,
+// because the table can be emptied later.
+func (s *store) createFloor(c session) {
+	_, _ = c.exec(s.sql.raiseFloor, 0, 0) // if it fails, the next deadlock leads here again
 }
 
 // put returns the statement for a write, and its arguments.

@@ -291,4 +291,12 @@ func TestFrozenServerIsNotBlamedOnPool(t *testing.T) {
 	if !errors.Is(err, locker.ErrUnavailable) || strings.Contains(err.Error(), "application's pool") {
 		t.Errorf("got %v, want an outage of the server", err)
 	}
+
+	// A Guard has no connection of its own on which to try the server.
+	ctx, cancel := context.WithTimeout(t.Context(), time.Second)
+	defer cancel()
+	err = redisbackend.NewGuard(client).Set(ctx, "k", nil, 1)
+	if err == nil || !strings.Contains(err.Error(), "the server is not replying") {
+		t.Errorf("a Guard returned %v, want an error that names the server too", err)
+	}
 }

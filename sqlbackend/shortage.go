@@ -15,7 +15,7 @@ import (
 
 // unserved is for a *sql.DB that keeps no connections. It probably takes them from another pool, such as
 // a pgxpool.Pool, whose state cannot be seen.
-const unserved = "no connection in time: the application's pool is full, or it cannot connect"
+const unserved = "no connection in time: the application's pool is full, or the server is not replying"
 
 // shortage is the evidence that calls are waiting for the application's pool, and not for the server.
 type shortage struct {

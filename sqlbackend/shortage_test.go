@@ -18,7 +18,10 @@ import (
 	"github.com/locker/locker/sqlbackend"
 )
 
-const poolIsFull = "the application's pool is full"
+const (
+	poolIsFull     = "the application's pool is full"
+	serverIsSilent = "the server is not replying"
+)
 
 // occupy takes n connections until the test ends.
 func occupy(t *testing.T, db *sql.DB, n int) {
@@ -96,6 +99,7 @@ func TestFullPgxPoolIsNamed(t *testing.T) {
 	occupy(t, db, 2)
 	for _, err := range failAll(t.Context(), b, held, 3*time.Second) {
 		wantError(t, err, poolIsFull)
+		wantError(t, err, serverIsSilent)
 	}
 }
 
@@ -120,5 +124,22 @@ func TestFrozenServerIsNotBlamedOnPool(t *testing.T) {
 				}
 			}
 		})
+	}
+}
+
+// The application's queries hang on the server, and so fill its pool. The backend can then send nothing
+// that would show which of the two is at fault.
+func TestFrozenServerBehindAFullPoolIsNamed(t *testing.T) {
+	t.Parallel()
+	d := startPostgres(t)
+	d.SetMaxOpenConns(4)
+	b := onPool(t, d.DB)
+	held := acquire(t, b, "held")
+	occupy(t, d.DB, 4)
+	check(t, d.server.Pause(t.Context()))
+	defer func() { check(t, d.server.Resume(t.Context())) }()
+	for _, err := range failAll(t.Context(), b, held, time.Second) {
+		wantError(t, err, poolIsFull)
+		wantError(t, err, serverIsSilent)
 	}
 }

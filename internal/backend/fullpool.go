@@ -8,9 +8,11 @@ import (
 	"github.com/locker/locker"
 )
 
-// FullPool describes the application's pool while all of its connections are in use.
+// FullPool describes the application's pool while all of its connections are in use. It names the
+// server too, because the application's own requests fill the pool when they hang there.
 func FullPool(size int) string {
-	return fmt.Sprintf("no connection in time: the application's pool is full (limit %d)", size)
+	return fmt.Sprintf("no connection in time: the application's pool is full (limit %d), "+
+		"because the application is busy or the server is not replying", size)
 }
 
 // MayLackConnection reports whether err is one that a call can get by waiting for a connection.

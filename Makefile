@@ -62,12 +62,16 @@ TIERED = $(shell go list -f '{{.ImportPath}} {{.TestImports}} {{.XTestImports}}'
 FAKE_CLOCK := job conformance/internal/mutation internal/test/client
 ALONE := kubebackend redisbackend sqlbackend internal/command internal/test/compat internal/test/routine torture
 WAITING = $(filter-out $(addprefix %/locker/,$(FAKE_CLOCK) $(ALONE)),$(TIERED))
+# The command's tests of signals and terminals run again with the supervisor that macOS gets.
+SIGNAL_FILES := $(patsubst %,internal/command/%_test.go,group jobs run suspend terminal tree)
+SIGNAL_TESTS = $(shell grep -ho '^func Test[A-Za-z0-9]*' $(SIGNAL_FILES) | cut -d ' ' -f 2 | paste -sd '|' -)
 
 test-long: setup bin/kube-apiserver ## run the long tier of the root module
 	$(REST_OF_TESTS) -p 2 $(or $(WAITING),./...)
 	$(REST_OF_TESTS) -p 2 $(addprefix ./,$(FAKE_CLOCK))
 	$(REST_OF_TESTS) $(addprefix ./,$(ALONE))
 	$(LONG_TEST) -tags locker_portable ./filebackend
+	$(LONG_TEST) -tags locker_portable -run '^($(SIGNAL_TESTS))$$' ./internal/command
 	$(LONG_TEST) -tags locker_portable -run TestMixedVersions/file ./internal/test/compat
 
 test-modules: setup-long ## run the long tier of the nested modules

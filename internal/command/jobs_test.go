@@ -226,17 +226,25 @@ func TestNoHome(t *testing.T) {
 func TestAnotherUsersRights(t *testing.T) {
 	servertest.Long(t)
 	t.Parallel()
+	t.Run("leader", func(t *testing.T) {
+		needsLinuxSupervisor(t)
+		testAnotherUsersRights(t, `exec "$@"`, "(sleep) runs as another user")
+	})
+	t.Run("step", func(t *testing.T) { testAnotherUsersRights(t, `"$@"; :`, "runs as another user") })
+}
+
+// testAnotherUsersRights runs a script whose arguments start the other user's process.
+func testAnotherUsersRights(t *testing.T, script, warning string) {
 	locks, file := lockFolder(t), filepath.Join(t.TempDir(), "pid")
 	if err := os.Chown(locks, 50001, 50001); err != nil {
 		t.Skipf("another user's process needs root: %v", err)
 	}
 	s := prepare(t, locks, "run", "--key", "job", "--grace", "100ms", "--on-lost", "echo undone", "--",
-		"setpriv", "--reuid=0", "sh", "-c", `echo $$ >"$0"; exec sleep 100`, file)
+		"sh", "-c", script, "sh", "setpriv", "--reuid=0", "sh", "-c", `echo $$ >"$0"; exec sleep 100`, file)
 	s.Dir = "/"
 	s.SysProcAttr = &syscall.SysProcAttr{ // like a user who may use sudo
 		Credential: &syscall.Credential{Uid: 50001, Gid: 50001}, AmbientCaps: []uintptr{unix.CAP_SETUID},
 	}
-	const warning = "(sleep) runs as another user"
 	var live quiettest.Log // unlike s.err, it can be read while locker runs
 	s.Stderr = io.MultiWriter(&s.err, &live)
 	s.begin()

@@ -10,6 +10,7 @@ import (
 	"os/exec"
 	"os/signal"
 	"path/filepath"
+	"runtime/debug"
 	"slices"
 	"strings"
 	"syscall"
@@ -42,13 +43,32 @@ func TestMain(m *testing.M) {
 	}
 	program = filepath.Join(folder, "locker")
 	code := 1
-	if err := build(program); err == nil {
+	if err := build(program, "-tags="+buildTags()); err == nil {
 		code = m.Run()
 	} else {
 		fmt.Fprintln(os.Stderr, err)
 	}
 	_ = os.RemoveAll(folder)
 	os.Exit(code)
+}
+
+// buildTags returns the tags with which the tests were built.
+func buildTags() string {
+	info, _ := debug.ReadBuildInfo()
+	for _, setting := range info.Settings {
+		if setting.Key == "-tags" {
+			return setting.Value
+		}
+	}
+	return ""
+}
+
+// needsLinuxSupervisor skips a test of something that the supervisor of other systems cannot do.
+func needsLinuxSupervisor(t *testing.T) {
+	t.Helper()
+	if strings.Contains(buildTags(), "locker_portable") {
+		t.Skip("the portable supervisor knows only the job's process group")
+	}
 }
 
 // build builds the command as docs/operating.md recommends.

@@ -98,6 +98,7 @@ func TestRecoveryChangesCheckpoint(t *testing.T) {
 
 // Whatever stops recovery, all of it stops, the command does not start, and the next run recovers.
 func TestRecoveryIsSupervised(t *testing.T) {
+	needsLinuxSupervisor(t)
 	t.Parallel()
 	for how, code := range map[string]int{"kill $PPID": exitSignal + 15, "locker break --yes k": exitLost, "locker break --yes extra": exitLost} {
 		t.Run(how, func(t *testing.T) {

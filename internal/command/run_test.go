@@ -245,6 +245,7 @@ func TestKilled(t *testing.T) {
 
 // Before the watchdog starts, the kernel kills the command.
 func TestKilledYoung(t *testing.T) {
+	needsLinuxSupervisor(t)
 	t.Parallel()
 	file := filepath.Join(t.TempDir(), "pid")
 	s := start(t, lockFolder(t), "run", "--", "sh", "-c", `echo $$ >"$0"; exec sleep 100`, file)

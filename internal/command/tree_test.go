@@ -59,6 +59,7 @@ func (s step) kill() {
 
 // However a job is ended, a step outside its group gets SIGTERM and is gone before locker exits.
 func TestStepOutsideTheGroup(t *testing.T) {
+	needsLinuxSupervisor(t)
 	t.Parallel()
 	const cleanUp = `trap "" TERM HUP; sleep 0.1; echo >"$0.done"; exit`
 	for how, end := range map[string]struct {
@@ -88,6 +89,7 @@ func TestStepOutsideTheGroup(t *testing.T) {
 // Steps leave the group one after another, so some do it between the scan and the group's signal.
 // locker would wait for a step that it has missed.
 func TestStepLeavesTheGroupDuringSIGTERM(t *testing.T) {
+	needsLinuxSupervisor(t)
 	t.Parallel()
 	const job = `for i in $(seq 100 3 280); do (sleep 0.$i; exec setsid sleep 60) & done; sleep 0.15; kill $PPID; wait`
 	run(t, lockFolder(t), "run", "--key", "job", "--", "sh", "-c", job).ends(exitSignal+15, "")
@@ -95,6 +97,7 @@ func TestStepLeavesTheGroupDuringSIGTERM(t *testing.T) {
 
 // A step that ignores SIGTERM is killed, and the next run starts only after that.
 func TestStubbornStep(t *testing.T) {
+	needsLinuxSupervisor(t)
 	t.Parallel()
 	locks := lockFolder(t)
 	s, step := startStep(t, locks, escapes["daemon"], "", "--grace", "500ms")
@@ -127,6 +130,7 @@ func TestUnreapedStep(t *testing.T) {
 }
 
 func TestStubbornStepLosesTheLock(t *testing.T) {
+	needsLinuxSupervisor(t)
 	servertest.Long(t)
 	t.Parallel()
 	for how, flags := range map[string][]string{
@@ -149,6 +153,7 @@ func TestStubbornStepLosesTheLock(t *testing.T) {
 
 // The watchdog kills every step of its own job, and none of another.
 func TestStepAfterLockerIsKilled(t *testing.T) {
+	needsLinuxSupervisor(t)
 	t.Parallel()
 	for escape, job := range escapes {
 		t.Run(escape, func(t *testing.T) {
@@ -248,6 +253,7 @@ func TestNestedRunGetsOneSignal(t *testing.T) {
 
 // A suspended locker renews nothing, so no step may run meanwhile.
 func TestStepIsSuspended(t *testing.T) {
+	needsLinuxSupervisor(t)
 	t.Parallel()
 	file := filepath.Join(t.TempDir(), "pid")
 	s := prepare(t, lockFolder(t), "run", "--ttl", "30s", "--", "sh", "-c",

@@ -1,3 +1,5 @@
+//go:build !locker_portable
+
 package supervise
 
 import (

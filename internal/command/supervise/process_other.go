@@ -1,10 +1,11 @@
-//go:build unix && !linux
+//go:build unix && (!linux || locker_portable)
 
 package supervise
 
 import "syscall"
 
 // These systems offer no portable way to list or adopt processes, so a job is its process group.
+// The build tag locker_portable selects this file on Linux, for testing.
 
 func dieWithParent(*syscall.SysProcAttr) {}
 func adoptOrphans(bool) bool             { return false }

@@ -1,3 +1,5 @@
+//go:build !locker_portable
+
 package supervise
 
 import (
@@ -64,5 +66,26 @@ func TestKillSparesAReusedNumber(t *testing.T) {
 	servertest.Must(t, stranger.Process.Signal(syscall.SIGTERM))
 	if err := stranger.Wait(); err == nil || !strings.Contains(err.Error(), "terminated") {
 		t.Errorf("the stranger ended with %v, want SIGTERM", err)
+	}
+}
+
+// Unlike the portable supervisor, this one adopts the steps, so it must also reap them.
+func TestGroupIsAwaitedWithoutProc(t *testing.T) {
+	defer func(original func() bool) { canListProcesses = original }(canListProcesses)
+	canListProcesses = func() bool { return false }
+	const step = `trap 'sleep 0.3; echo >"$0"; exit' TERM; kill $PPID; for i in $(seq 100); do sleep 0.1; done`
+	const grace = time.Minute
+	cleanedUp := filepath.Join(t.TempDir(), "cleaned-up")
+	began := time.Now()
+	_, err := Run(Command{
+		Path: "/bin/sh", Args: []string{"sh", "-c", `sh -c "$0" "$1" 2>/dev/null; :`, step, cleanedUp}, Env: os.Environ(),
+		Grace: grace, Valid: func() bool { return true }, Report: func(err error) { t.Error(err) },
+	})
+	servertest.Must(t, err)
+	if _, err := os.Stat(cleanedUp); err != nil {
+		t.Errorf("Run returned before the step had cleaned up: %v", err)
+	}
+	if time.Since(began) >= grace {
+		t.Error("Run waited for the grace period, although the step had exited")
 	}
 }

@@ -33,6 +33,7 @@ type job struct {
 	stopped   bool               // Stop has received a value
 	killAt    time.Time
 	kill      <-chan time.Time // fires at killAt
+	killedAt  time.Time        // of the first SIGKILL to the whole job; zero until then
 
 	paused          bool // a SIGTSTP was forwarded
 	hungUp          bool // see hangUp
@@ -223,6 +224,9 @@ func (j *job) killWithin(left time.Duration) {
 func (j *job) killAll() {
 	j.ending = true
 	j.tree.sweep(unix.SIGKILL)
+	if j.killedAt.IsZero() {
+		j.killedAt = time.Now()
+	}
 	j.reportForeign()
 }
 
@@ -277,6 +281,9 @@ func (j *job) leaderExited(status unix.WaitStatus) {
 // time to clean up. What remains after them has ignored the signal or started later, and is killed.
 func (j *job) windDown() (gone bool) {
 	reapChildren()
+	if !canListProcesses() {
+		return j.windDownGroup()
+	}
 	members := j.tree.members()
 	switch {
 	case slices.ContainsFunc(members, func(p process) bool { return j.exiting[p.processID] && p.state != stateZombie }):

@@ -3,7 +3,7 @@
 // The job's first process, the leader, gets its own process group, the caller's standard streams
 // and, if the caller is in the foreground, the terminal. On Linux the job also includes every
 // descendant of the leader, whatever its group or session, and even if its parent has exited. On
-// other Unix systems the job is the process group, and only the leader is waited for.
+// other Unix systems, and on Linux without /proc, the job is the process group.
 //
 // The package takes over the calling process's signals and reaps its children, so a process can
 // supervise only one job at a time. The package prints nothing.
@@ -29,14 +29,16 @@ type Command struct {
 	Stop <-chan time.Duration
 
 	// Grace limits the wait for processes that ignored or missed a termination signal, counted from
-	// the exit of all that handled it. Then they are killed.
+	// the exit of all that handled it. Then they are killed. If the job is only a process group, it
+	// limits the wait for all processes, counted from the exit of the leader.
 	Grace time.Duration
 
 	// Valid reports whether the job may still run. If not, a suspended job is not resumed, and what
 	// the leader leaves behind is killed.
 	Valid func() bool
 
-	// Report receives [ErrCannotSuspend], [ErrNoTerminal] and [ForeignError] while the job runs.
+	// Report receives [ErrCannotSuspend], [ErrNoTerminal], [ForeignError] and [ErrForeignGroup] while
+	// the job runs.
 	Report func(error)
 }
 
@@ -55,6 +57,9 @@ var (
 	// ErrNoTerminal reports that the job is being ended, because it waits for a terminal that it
 	// can never get.
 	ErrNoTerminal = errors.New("no shell can bring the job to the foreground")
+
+	// ErrForeignGroup takes the place of a [ForeignError] where processes cannot be listed.
+	ErrForeignGroup = errors.New("a process of the command runs as another user")
 )
 
 // ForeignError reports a process of the job that the caller has no permission to signal.

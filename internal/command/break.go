@@ -33,7 +33,7 @@ readers have arrived meanwhile, break exits with 1.
 
 Examples:
   locker break report --safe
-  locker break deploy --safe --token 42 --yes --url redis://db1:6379`
+  locker break deploy --url= --safe --token 42 --yes`
 
 type breakOptions struct {
 	confirmed bool

@@ -19,10 +19,11 @@ stops the command before another process can acquire the lock.
 
 Examples:
   locker run -- ./report.sh
-  locker run --url redis://db1:6379 --key migrate -- ./migrate
+  LOCKER_URL=redis://db1:6379 locker run --url= --key migrate -- ./migrate
   locker show
 
 Without a URL, locks are kept in this user's directory on this host.
+With an empty --url=, a missing LOCKER_URL is an error instead.
 
 Durations are written like 500ms, 30s, 5m, 1h30m or 2d. A bare number means
 seconds. Flags take one dash or two.

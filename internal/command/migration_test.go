@@ -11,7 +11,7 @@ import (
 	"github.com/locker/locker/internal/servertest"
 )
 
-// migrationRecipe returns the manual's two commands: one creates the locks' database, and one migrates.
+// migrationRecipe returns the manual's two parts: one creates the locks' database, and one migrates.
 func migrationRecipe(t *testing.T) (createdb, migrate string) {
 	t.Helper()
 	createdb, migrate, _ = strings.Cut(recipe(t, "sql.md", "Migrations under a lock"), "\n")
@@ -51,7 +51,7 @@ func TestMigrationRecipe(t *testing.T) {
 			servertest.Must(t, err)
 			url := strings.Replace(variant.url, "db1", host, 1)
 			setUp := strings.Replace(variant.setUp, "db1", host, 1)
-			migrate := strings.Replace(printed, printedURL, url, 1)
+			migrate := "(" + strings.Replace(printed, printedURL, url, 1) + ")"
 			// A developer's PGSERVICE or PGHOSTADDR would select another server.
 			env := "unset PGSERVICE PGHOSTADDR; export PGUSER=postgres PGHOST=" + host + " PGPORT=" + port + " LOCKS='" + url + "'; "
 

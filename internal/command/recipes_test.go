@@ -26,14 +26,6 @@ func schedulerRecipes(t *testing.T) map[string]string {
 	}
 }
 
-// typedRecipe returns a recipe that a person types, with the test's URL in place of the manual's. The
-// shell has no LOCKER_URL that works.
-func typedRecipe(t *testing.T, page, heading string) string {
-	t.Helper()
-	text := strings.ReplaceAll(recipe(t, page, heading), "redis://db1:6379", `"$url"`)
-	return "url=$LOCKER_URL; LOCKER_URL=none:; " + text
-}
-
 // awayFromBoundary waits if the day of the recipes is about to change, in Berlin or in UTC.
 func awayFromBoundary() {
 	if left := time.Until(time.Now().Truncate(time.Hour).Add(time.Hour)); left < time.Minute {
@@ -72,7 +64,7 @@ func TestImportRecipe(t *testing.T) {
 	j := newRecorded(t)
 	j.write("import.sh", recipe(t, "jobs.md", "Checkpoints"))
 	j.write("import-page", "#!/bin/sh\necho $1; printf $1 >>imported; [ $1 != \"$BAD\" ]")
-	today := strings.TrimSpace(typedRecipe(t, "jobs.md", "Recovery"))
+	today := strings.TrimSpace(recipe(t, "jobs.md", "Recovery"))
 	on := func(date string) string { return strings.Replace(today, " -- ", " --period "+date+" -- ", 1) }
 	const pages = "; cat imported; rm imported; echo; for day in pages/*; do echo $(cat $day/*); done; ls tmp"
 
@@ -109,7 +101,7 @@ func TestStuckLockRecipe(t *testing.T) {
 	locks := lockFolder(t)
 	b := backend{t, "file", "file://" + locks, "report"}
 	holder := b.hold("--ttl", "9s")
-	s := shell(t, locks, strings.Replace(typedRecipe(t, "operating.md", "When a lock is stuck"), "42", b.token()+" --yes", 1))
+	s := shell(t, locks, strings.Replace(recipe(t, "operating.md", "When a lock is stuck"), "42", b.token()+" --yes", 1))
 	s.ends(0, "is alive\nrevoked")
 	holder.ends(exitLost, "")
 }
@@ -118,7 +110,7 @@ func TestBackfillRecipe(t *testing.T) {
 	t.Parallel()
 	j := newRecorded(t)
 	j.write("report", "#!/bin/sh\necho $LOCKER_PERIOD")
-	forced := "PATH=$PWD:$PATH; " + strings.TrimSpace(typedRecipe(t, "jobs.md", "Backfills and reruns"))
+	forced := "PATH=$PWD:$PATH; " + strings.TrimSpace(recipe(t, "jobs.md", "Backfills and reruns"))
 	plain := strings.Replace(forced, "--force", "-E 0 --done-exit-code 3", 1)
 	next := strings.Replace(plain, "12-24", "12-25", 1)
 
@@ -127,5 +119,5 @@ func TestBackfillRecipe(t *testing.T) {
 	j.prints(forced, 0, "2026-12-24T00:00:00+01:00\n")
 	j.start(plain).ends(3, "has succeeded")
 	j.start(next).ends(3, "has succeeded")
-	j.start(typedRecipe(t, "jobs.md", "Monitoring")).ends(0, "succeeded")
+	j.start(recipe(t, "jobs.md", "Monitoring")).ends(0, "succeeded")
 }

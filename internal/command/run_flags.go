@@ -74,8 +74,8 @@ Examples:
   # One at a time on this host.
   locker run -- ./report.sh
 
-  # Once a day, although cron starts it on several hosts.
-  locker run --url redis://db1 --key report --wait 1h --done-exit-code 0 \
+  # Once a day, although cron starts it on several hosts. Needs LOCKER_URL.
+  locker run --url= --key report --wait 1h --done-exit-code 0 \
     --once-per day --time-zone Europe/Berlin -- ./report.sh
 
   # Clean up first if the last run failed or crashed.

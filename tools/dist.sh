@@ -20,30 +20,13 @@ export LC_ALL=C CGO_ENABLED=0 GOAMD64=v1 GOARM64=v8.0 GOWORK="$PWD/s3backend/go.
 export GOFLAGS="-trimpath -buildvcs=false"
 unset TAR_OPTIONS GZIP
 
-# copy_licenses DIR copies the licenses and notices of Go and of every linked module to DIR.
-copy_licenses() {
-	modules=$(go -C s3backend list -deps -f '{{with .Module}}{{if not .Main}}{{.Path}} {{.Dir}}{{end}}{{end}}' ./cmd/locker)
-	printf '%s\n' "go $(go env GOROOT)" "$modules" | sort -u | while read -r module source; do
-		case $module in "" | "$core") continue ;; esac
-		mkdir -p "$1/$module"
-		find "$source/" -maxdepth 1 -type f \( -iname 'LICEN[CS]E*' -o -iname 'COPYING*' -o -iname 'NOTICE*' \) \
-			-exec cp {} "$1/$module" \;
-		if [ -z "$(ls "$1/$module")" ]; then
-			echo "dist: found no license in $source" >&2
-			exit 1
-		fi
-	done
-	# The MySQL driver's license requires saying where its source is.
-	echo 'Each directory is the path of a Go module, where its source is published. "go version -m locker" prints the versions.' >"$1/README"
-}
-
 rm -rf dist
 for platform in $platforms; do
 	export GOOS="${platform%/*}" GOARCH="${platform#*/}"
 	name=locker-$version-$GOOS-$GOARCH
 	mkdir -p "dist/$name"
 	cp LICENSE "dist/$name"
-	copy_licenses "dist/$name/licenses"
+	tools/licenses.sh "dist/$name/licenses"
 	go -C s3backend build -o "../dist/$name/locker" -gcflags=all=-dwarf=false \
 		-ldflags "-s -w -X $core/internal/command.distVersion=$version" ./cmd/locker
 	# The linker ignores -X for a variable that does not exist.

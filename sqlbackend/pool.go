@@ -14,6 +14,7 @@ import (
 	"github.com/locker/locker/internal/backend"
 	"github.com/locker/locker/internal/backend/outage"
 	"github.com/locker/locker/internal/backend/sqlerr"
+	"github.com/locker/locker/internal/backlog"
 	"github.com/locker/locker/internal/pace"
 )
 
@@ -34,7 +35,10 @@ type pool struct {
 	idleLimit int // of an owned db
 	// recordPlaces lets writes of records fill only half of the places.
 	recordPlaces *places
-	gate         *backend.Gate
+	// overduePlaces admits as many statements of overdue withdrawals as there are places. They can then use
+	// all of an idle pool, but a new call waits behind only that many.
+	overduePlaces *places
+	gate          *backend.Gate
 
 	tag      string // starts every statement, so that it can be found among the server's
 	activity string // the statement that lists those
@@ -76,16 +80,17 @@ func placeCount(db *sql.DB, owned bool) int {
 func newPool(db *sql.DB, owned bool, activity string) *pool {
 	size := placeCount(db, owned)
 	p := &pool{
-		db:           db,
-		owned:        owned,
-		places:       newPlaces(size),
-		idleLimit:    size + 1,
-		recordPlaces: newPlaces(max(1, size/2)),
-		gate:         backend.NewGate(),
-		tag:          "/* locker " + rand.Text()[:10] + " ",
-		activity:     activity,
-		sent:         map[*flight]time.Time{},
-		suspect:      make(chan struct{}, 1),
+		db:            db,
+		owned:         owned,
+		places:        newPlaces(size),
+		idleLimit:     size + 1,
+		recordPlaces:  newPlaces(max(1, size/2)),
+		overduePlaces: newPlaces(size),
+		gate:          backend.NewGate(),
+		tag:           "/* locker " + rand.Text()[:10] + " ",
+		activity:      activity,
+		sent:          map[*flight]time.Time{},
+		suspect:       make(chan struct{}, 1),
 	}
 	p.gate.Go(p.watch)
 	return p
@@ -316,15 +321,26 @@ func withDriverConn[T any](conn *sql.Conn, f func(T)) (found bool) {
 	return found
 }
 
-// take waits for a place. A write of a record first waits for one of recordPlaces.
+// quota returns the semaphore that a statement must pass before it waits for a place, or nil.
+func (p *pool) quota(ctx context.Context, priority priority) *places {
+	switch {
+	case priority == recording:
+		return p.recordPlaces
+	case backlog.IsOverdue(ctx):
+		return p.overduePlaces
+	}
+	return nil
+}
+
+// take waits for the statement's quota, if it has one, and then for a place.
 func (p *pool) take(ctx context.Context, priority priority) (place int, free func(), err error) {
 	leave := func() {}
-	if priority == recording {
-		recordPlace, err := p.recordPlaces.take(ctx, priority)
+	if quota := p.quota(ctx, priority); quota != nil {
+		admitted, err := quota.take(ctx, priority)
 		if err != nil {
 			return 0, nil, err
 		}
-		leave = func() { p.recordPlaces.put(recordPlace) }
+		leave = func() { quota.put(admitted) }
 	}
 	place, err = p.places.take(ctx, priority)
 	if err != nil {

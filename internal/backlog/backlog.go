@@ -1,5 +1,6 @@
 // Package backlog lets a backend see the calls that a Client has queued behind an Acquire or a Release.
-// Whatever delays that request delays them too. It also shows the call that the request itself serves.
+// Whatever delays that request delays them too. It also shows the call that the request itself serves,
+// and whether the request is one of a backlog of withdrawals.
 package backlog
 
 import (

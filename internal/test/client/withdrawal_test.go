@@ -145,3 +145,18 @@ func TestOverdueWithdrawalsDelayNoNewOnes(t *testing.T) {
 		equal(t, "keys left", len(s.store.Holdings()), 0)
 	})
 }
+
+// A distant server serves many requests at once. A few workers could not withdraw these in time.
+func TestOverdueWithdrawalsKeepUpWithADistantServer(t *testing.T) {
+	bubble(t, func(t *testing.T) {
+		s, c := setup(t, locker.WithTTL(time.Hour))
+		s.on("acquire", always(swallowed))
+		pauseEnds := time.Now().Add(8 * time.Second)
+		s.on("release", always(func(ctx context.Context, send func() (locker.Lease, error)) (locker.Lease, error) {
+			return travels(max(0, time.Until(pauseEnds)), 300*time.Millisecond)(ctx, send)
+		}))
+		giveUpEvery(t, c, time.Millisecond, 500*time.Millisecond)
+		time.Sleep(15 * time.Second)
+		equal(t, "keys left", len(s.store.Holdings()), 0)
+	})
+}

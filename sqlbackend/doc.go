@@ -34,7 +34,7 @@
 //   - A grant inserts a missing row only with a token above the floor. The primary key admits one
 //     rival. Checks: storetest/atomic, storetest/floor.
 //   - On MySQL, an insert that has met a deadlock creates the floor's row with token 0, if it is missing.
-//     That leaves the floor as it was. Checks: TestFirstInsertsSurviveDeadlocks.
+//     That leaves the floor as it was. Checks: TestCreateFloorKeepsTheFloor.
 //   - On PostgreSQL, one statement reads and grants under those conditions. It also carries a stamp,
 //     and writes only while the floor is below it. [grant.sql] shows the statement, and a grant that is
 //     barred. Checks: exclusive, TestGrantSQL.

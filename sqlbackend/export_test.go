@@ -19,5 +19,14 @@ func (b *Backend) QueryValue(ctx context.Context, statement string) (string, err
 	return rows[0][0], err
 }
 
+// CreateFloor does what an insert does after a deadlock.
+func (b *Backend) CreateFloor(ctx context.Context) error {
+	_, err := run(ctx, b.store.pool, writing, func(c session) (struct{}, error) {
+		b.store.createFloor(c)
+		return struct{}{}, nil
+	})
+	return err
+}
+
 // DB returns the Backend's pool.
 func (b *Backend) DB() *sql.DB { return b.store.pool.db }

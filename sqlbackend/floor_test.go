@@ -29,6 +29,19 @@ func TestFirstInsertsSurviveDeadlocks(t *testing.T) {
 	})
 }
 
+func TestCreateFloorKeepsTheFloor(t *testing.T) {
+	each(t, mysqlServers, func(t *testing.T, d database) {
+		b := open(t, d.url, locker.Config{})
+		for _, floor := range []int{0, 42} { // the first round finds no row
+			d.exec(t, fmt.Sprint("UPDATE locker_leases SET token = ", floor))
+			check(t, b.CreateFloor(t.Context()))
+			if d.count(t, fmt.Sprint("locker_leases WHERE lock_key = '' AND token = ", floor)) != 1 {
+				t.Errorf("the floor has no row with token %d", floor)
+			}
+		}
+	})
+}
+
 // slowReplicas opens backends on a table whose inserts are slow enough to overlap.
 func (d database) slowReplicas(t *testing.T, table, params string) (replicas []*sqlbackend.Backend) {
 	t.Helper()

@@ -49,6 +49,12 @@ func (b *Backend) TakePlaces() (free func()) {
 	}
 }
 
+// TakePlace leaves statements one place less until free is called.
+func (b *Backend) TakePlace() (free func()) {
+	_, free, _ = b.store.pool.take(context.Background(), renewing) // the context never ends
+	return free
+}
+
 // Waiting returns the number of statements that wait for a place.
 func (b *Backend) Waiting() (n int) {
 	places := b.store.pool.places

@@ -31,6 +31,7 @@ func TestOverdueWithdrawalsLeaveRoomForCalls(t *testing.T) {
 		check(t, err)
 		defer client.Close()
 
+		defer b.TakePlace()() // as a blocked statement would, so that some withdrawal is always queued
 		network.Delay(0, 300*time.Millisecond)
 		for i := range 500 {
 			_, err := client.Acquire(t.Context(), strconv.Itoa(i), locker.WithNoWait())
@@ -42,5 +43,8 @@ func TestOverdueWithdrawalsLeaveRoomForCalls(t *testing.T) {
 		defer cancel()
 		_, err = b.Acquire(ctx, request("patient"))
 		check(t, err)
+		if d.count(t, "locker_leases WHERE ttl_ns = 0 AND lock_key <> ''") == 0 {
+			t.Error("no withdrawal has written its row")
+		}
 	})
 }

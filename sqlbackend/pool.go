@@ -35,8 +35,9 @@ type pool struct {
 	idleLimit int // of an owned db
 	// recordPlaces lets writes of records fill only half of the places.
 	recordPlaces *places
-	// overduePlaces admits as many statements of overdue withdrawals as there are places. They can then use
-	// all of an idle pool, but a new call waits behind only that many.
+	// overduePlaces admits as many statements marked by backlog.MarkOverdue as there are places. These
+	// withdrawals can then use all of an idle pool. But each must read before it writes, so a new call
+	// waits only for that many reads, and for the writes that follow them.
 	overduePlaces *places
 	gate          *backend.Gate
 

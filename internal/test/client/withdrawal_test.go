@@ -151,9 +151,10 @@ func TestOverdueWithdrawalsKeepUpWithADistantServer(t *testing.T) {
 	bubble(t, func(t *testing.T) {
 		s, c := setup(t, locker.WithTTL(time.Hour))
 		s.on("acquire", always(swallowed))
+		const oneWay = 150 * time.Millisecond
 		pauseEnds := time.Now().Add(8 * time.Second)
 		s.on("release", always(func(ctx context.Context, send func() (locker.Lease, error)) (locker.Lease, error) {
-			return travels(max(0, time.Until(pauseEnds)), 300*time.Millisecond)(ctx, send)
+			return travels(max(oneWay, time.Until(pauseEnds)), oneWay)(ctx, send)
 		}))
 		giveUpEvery(t, c, time.Millisecond, 500*time.Millisecond)
 		time.Sleep(15 * time.Second)

@@ -64,7 +64,7 @@ ALONE := kubebackend redisbackend sqlbackend internal/command internal/test/comp
 WAITING = $(filter-out $(addprefix %/locker/,$(FAKE_CLOCK) $(ALONE)),$(TIERED))
 # The command's tests of signals and terminals run again with the supervisor that macOS gets.
 SIGNAL_FILES := $(patsubst %,internal/command/%_test.go,group jobs run suspend terminal tree)
-SIGNAL_TESTS = $(shell grep -ho '^func Test[A-Za-z0-9]*' $(SIGNAL_FILES) | cut -d ' ' -f 2 | paste -sd '|' -)
+SIGNAL_TESTS = TestStoppedJobIsUnfinished|$(shell grep -ho '^func Test[A-Za-z0-9]*' $(SIGNAL_FILES) | cut -d ' ' -f 2 | paste -sd '|' -)
 
 test-long: setup bin/kube-apiserver ## run the long tier of the root module
 	$(REST_OF_TESTS) -p 2 $(or $(WAITING),./...)

@@ -16,13 +16,14 @@ import (
 //	no process                      ESRCH      ESRCH
 //	a process of this user          success    success
 //	only processes of other users   EPERM      success, because they are in this session
-//	only zombies, on Linux          success    success
 //	only zombies, on macOS          EPERM      EPERM
 //
-// The last row is from killpg1 in XNU's bsd/kern/kern_sig.c.
+// The last row is from killpg1 in XNU's bsd/kern/kern_sig.c. Linux treats a zombie like a live
+// process of its user.
 
 // reapTimeout is how long a group is waited for after SIGKILL. A process that has had the signal runs
-// no more code, but stays in the group as a zombie until its parent reaps it, which may be never.
+// no more code, but stays in the group as a zombie until its parent reaps it, which may be never. One
+// that is stuck in the kernel looks the same.
 const reapTimeout = time.Second
 
 // windDownGroup is windDown for a job whose processes cannot be listed. It cannot tell those that
@@ -35,7 +36,9 @@ func (j *job) windDownGroup() (gone bool) {
 		if j.kill == nil { // otherwise Stop or an earlier call has set the time
 			j.killWithin(j.Grace)
 		}
-		j.tree.resume() // a stopped process cannot exit
+		if j.Valid() {
+			j.tree.resume() // a stopped process cannot exit
+		}
 		return false
 	}
 	j.tree.signalGroup(unix.SIGKILL) // in case the first missed a process that was being forked

@@ -34,7 +34,7 @@ type Command struct {
 	Grace time.Duration
 
 	// Valid reports whether the job may still run. If not, a suspended job is not resumed, and what
-	// the leader leaves behind is killed.
+	// the leader leaves behind is killed, at the latest when the time from Stop or Grace is up.
 	Valid func() bool
 
 	// Report receives [ErrCannotSuspend], [ErrNoTerminal], [ForeignError] and [ErrForeignGroup] while

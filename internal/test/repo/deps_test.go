@@ -59,7 +59,7 @@ var importRules = map[string][]string{
 
 	"kubebackend": {".", "internal/clock", "internal/backend/", "casbackend"},
 
-	"sqlbackend":          {".", "internal/backend/", "casbackend"},
+	"sqlbackend":          {".", "internal/backend/", "internal/backlog", "casbackend"},
 	"sqlbackend/postgres": {".", "internal/backend/", "sqlbackend", "sqlbackend/internal/", "github.com/jackc/pgx/v5"},
 	"sqlbackend/mysql":    {".", "internal/backend/", "sqlbackend", "sqlbackend/internal/", "github.com/go-sql-driver/mysql"},
 

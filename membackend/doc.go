@@ -24,19 +24,20 @@
 // The writes, each with its condition and the checks that test it:
 //
 //   - A grant needs a key without a holder, or only readers among the holders and the request. Its
-//     token comes from one counter. Checks: exclusive, readers-exclusion, tokens-increase.
-//   - A renewal needs an unexpired lease with the request's ID. Checks: no-resurrection,
-//     extend-is-idempotent.
+//     token comes from one counter. Checks: exclusive, waited-grant, readers-exclusion,
+//     tokens-increase.
+//   - A renewal needs an unexpired lease with the request's ID. Checks: late-extend,
+//     TestRenewalDoesNotRelyOnTheExpiryTimer.
 //   - A release or a withdrawal removes only the request with its ID, which is not granted again.
-//     Checks: release-twice, acquire-is-idempotent, withdrawn-while-waiting.
+//     Checks: late-release, readers-release, acquire-is-idempotent, withdrawn-while-waiting,
+//     TestWithdrawalKeepsOtherWaiters.
 //   - An expiry removes a lease whose TTL has passed since its last renewal. Checks: no-heartbeat,
 //     heartbeat-holds.
 //   - A transfer needs the holder's ID and token. It replaces the ID, so the key is never free. Checks:
-//     transfer, transfer-once.
+//     transfer-once, transfer.
 //   - Break needs the holder's token. Checks: break.
 //   - A claim of a job's record only raises its fence. A write needs the fence's token, and a sequence
-//     number that is not lower. A deletion is not fenced. Checks: record-fence, record-atomic,
-//     record-late-call.
+//     number that is not lower. A deletion is not fenced. Checks: record-fence.
 //
 // # Faults
 //

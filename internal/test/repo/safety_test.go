@@ -6,10 +6,14 @@ import (
 	"go/token"
 	"io/fs"
 	"os"
+	"path"
 	"path/filepath"
 	"regexp"
+	"slices"
 	"strings"
 	"testing"
+
+	"github.com/locker/locker/internal/test/safety"
 )
 
 var (
@@ -19,31 +23,119 @@ var (
 	citation   = regexp.MustCompile(`(?s)Checks:\s(.*)\.$`)
 )
 
-// TestSafetyArguments checks the section "Why it is safe" of each backend. Every write must name its
-// checks, and each of those must exist: in the conformance suite, in storetest, or as a test of that backend
-// or an integration test.
+// TestSafetyArguments checks the section "Why it is safe" of each backend against its table in
+// internal/test/safety. Every write must cite exactly the tests of its mutants.
 func TestSafetyArguments(t *testing.T) {
-	files, err := filepath.Glob("*backend/doc.go")
-	if err != nil || len(files) == 0 {
-		t.Fatalf("found no backends: %v", err)
-	}
-	checks := namesIn(t, "conformance/internal/checks", suiteCheck)
-	storeChecks := namesIn(t, "conformance/storetest", storeCheck)
-	integration := namesIn(t, "internal/test/integration", testFunc)
+	files := backendDocs(t)
+	writes := make(map[string][]*citingWrite) // by backend
 	for _, file := range files {
-		tests := namesIn(t, filepath.Dir(file), testFunc)
-		for _, name := range citedChecks(t, file) {
-			inStore, isStoreCheck := strings.CutPrefix(name, "storetest/")
-			exists := checks[name] || tests[name] || integration[name] || isStoreCheck && storeChecks[inStore]
-			if !exists {
-				t.Errorf("%s names the check %q, which does not exist", file, name)
+		writes[filepath.Dir(file)] = citingWrites(t, file)
+	}
+	for _, m := range loadMutants(t) {
+		matches := 0
+		for _, w := range writes[m.Backend] {
+			if strings.HasPrefix(w.text, m.Write) {
+				w.tests = append(w.tests, m.Tests...)
+				matches++
+			}
+		}
+		if matches != 1 {
+			t.Errorf("%v: %d writes with checks start with %q, want 1", m, matches, m.Write)
+		}
+	}
+	for _, file := range files {
+		if _, err := os.Stat("internal/test/safety/" + filepath.Dir(file) + ".txt"); err != nil {
+			continue // it has no table yet
+		}
+		for _, w := range writes[filepath.Dir(file)] {
+			w.compare(t, file)
+		}
+	}
+}
+
+// TestSafetyMutants checks that every mutant still applies, and that its tests exist.
+func TestSafetyMutants(t *testing.T) {
+	tests := make(map[string]map[string]bool) // by directory
+	for _, m := range loadMutants(t) {
+		if _, err := m.Sources(); err != nil {
+			t.Errorf("%v: %v", m, err)
+		}
+		for _, test := range m.Tests {
+			if tests[test.Dir] == nil {
+				tests[test.Dir] = namesIn(t, test.Dir, testFunc)
+			}
+			if function, _, _ := strings.Cut(test.Name, "/"); !tests[test.Dir][function] {
+				t.Errorf("%v: %s has no %s", m, test.Dir, function)
 			}
 		}
 	}
 }
 
-// citedChecks returns the checks that a file's safety section names.
-func citedChecks(t *testing.T, file string) (names []string) {
+// TestCitedChecksExist checks the citations of the conformance suite and of storetest.
+func TestCitedChecksExist(t *testing.T) {
+	checks := namesIn(t, "conformance/internal/checks", suiteCheck)
+	for name := range namesIn(t, "conformance/storetest", storeCheck) {
+		checks["storetest/"+name] = true
+	}
+	for _, file := range backendDocs(t) {
+		for _, w := range citingWrites(t, file) {
+			for _, name := range w.cited {
+				if !strings.HasPrefix(name, "Test") && !checks[name] {
+					t.Errorf("%s names the check %q, which does not exist", file, name)
+				}
+			}
+		}
+	}
+}
+
+func backendDocs(t *testing.T) []string {
+	t.Helper()
+	files, err := filepath.Glob("*backend/doc.go")
+	if err != nil || len(files) == 0 {
+		t.Fatalf("found no backends: %v", err)
+	}
+	return files
+}
+
+func loadMutants(t *testing.T) []safety.Mutant {
+	t.Helper()
+	mutants, err := safety.Load()
+	if err != nil {
+		t.Fatal(err)
+	}
+	return mutants
+}
+
+// citingWrite is an item or a paragraph that ends with "Checks: ...".
+type citingWrite struct {
+	text  string // on one line
+	cited []string
+	tests []safety.Test // of its mutants
+}
+
+// compare reports the citations without a mutant, and the mutants' tests without a citation.
+func (w *citingWrite) compare(t *testing.T, file string) {
+	t.Helper()
+	for _, name := range w.cited {
+		if !slices.ContainsFunc(w.tests, func(test safety.Test) bool { return cites(name, test) }) {
+			t.Errorf("%s: %.40q cites %s, which is the test of none of its mutants", file, w.text, name)
+		}
+	}
+	for _, test := range w.tests {
+		if !slices.ContainsFunc(w.cited, func(name string) bool { return cites(name, test) }) {
+			t.Errorf("%s: %.40q does not cite %s, which is the test of one of its mutants", file, w.text, test.Name)
+		}
+	}
+}
+
+// cites reports whether name is the test's function or its check.
+func cites(name string, test safety.Test) bool {
+	function, _, _ := strings.Cut(test.Name, "/")
+	return name == function || path.Base(name) == path.Base(test.Name)
+}
+
+// citingWrites returns the parts of a file's safety section that cite checks. Every item of a list must.
+func citingWrites(t *testing.T, file string) (writes []*citingWrite) {
 	t.Helper()
 	parsed, err := parser.ParseFile(token.NewFileSet(), file, nil, parser.ParseComments)
 	if err != nil {
@@ -55,29 +147,30 @@ func citedChecks(t *testing.T, file string) (names []string) {
 		t.Errorf(`%s: want a section "Why it is safe" that starts with "It assumes"`, file)
 	}
 	cite := func(block comment.Block) bool {
-		text := new(comment.Printer).Comment(&comment.Doc{Content: []comment.Block{block}})
-		m := citation.FindStringSubmatch(strings.TrimSpace(string(text)))
+		lines := new(comment.Printer).Comment(&comment.Doc{Content: []comment.Block{block}})
+		text := strings.Join(strings.Fields(string(lines)), " ")
+		m := citation.FindStringSubmatch(text)
 		if m != nil {
-			names = append(names, strings.Fields(strings.ReplaceAll(m[1], ",", " "))...)
+			writes = append(writes, &citingWrite{text: text, cited: strings.Split(m[1], ", ")})
 		}
 		return m != nil
 	}
 	for _, block := range new(comment.Parser).Parse(section).Content {
-		writes, isList := block.(*comment.List)
+		list, isList := block.(*comment.List)
 		if !isList {
 			cite(block)
 			continue
 		}
-		for i, write := range writes.Items {
+		for i, write := range list.Items {
 			if !cite(write.Content[0]) {
 				t.Errorf(`%s: write %d of a list does not end with "Checks: ..."`, file, i+1)
 			}
 		}
 	}
-	if len(names) == 0 {
+	if len(writes) == 0 {
 		t.Errorf("%s names no check", file)
 	}
-	return names
+	return writes
 }
 
 // namesIn returns what the pattern's group matches in the Go files of a directory tree.

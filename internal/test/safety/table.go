@@ -1,0 +1,135 @@
+// Package safety reads the tables of mutants that back each backend's "Why it is safe". README.md
+// describes their format.
+package safety
+
+import (
+	"errors"
+	"fmt"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+)
+
+// Mutant removes one condition of a safety argument.
+type Mutant struct {
+	Backend string // the directory of the doc.go that has the argument
+	Write   string // the first words of the item or paragraph that states the condition
+	Name    string
+	Edits   []Edit
+	Tests   []Test // each must fail
+}
+
+func (m Mutant) String() string { return m.Backend + "/" + m.Name }
+
+// Edit replaces a text that occurs exactly once in a file.
+type Edit struct {
+	File     string
+	Old, New []string // lines
+}
+
+// Test is a test or a subtest.
+type Test struct {
+	Dir  string // of its package
+	Name string // as go test -v prints it
+}
+
+// Load reads all tables. Like every path in them, they are relative to the repository's root, which
+// must be the working directory.
+func Load() ([]Mutant, error) {
+	files, err := filepath.Glob("internal/test/safety/*.txt")
+	if err != nil {
+		return nil, err
+	}
+	if len(files) == 0 {
+		return nil, errors.New("found no tables: run this in the repository's root")
+	}
+	var mutants []Mutant
+	for _, file := range files {
+		text, err := os.ReadFile(file)
+		if err != nil {
+			return nil, err
+		}
+		parsed, err := parse(strings.TrimSuffix(filepath.Base(file), ".txt"), string(text))
+		if err != nil {
+			return nil, fmt.Errorf("%s: %w", file, err)
+		}
+		mutants = append(mutants, parsed...)
+	}
+	return mutants, nil
+}
+
+func parse(backend, table string) ([]Mutant, error) {
+	var mutants []Mutant
+	var write string
+	for i, line := range strings.Split(table, "\n") {
+		keyword, value, _ := strings.Cut(line, " ")
+		var err error
+		switch {
+		case line == "" || keyword == "#":
+		case keyword == "write":
+			write = value
+		case keyword == "mutant":
+			if slices.ContainsFunc(mutants, func(m Mutant) bool { return m.Name == value }) {
+				err = fmt.Errorf("a second mutant is named %s", value)
+			}
+			mutants = append(mutants, Mutant{Backend: backend, Write: write, Name: value})
+		case len(mutants) == 0:
+			err = errors.New("want a mutant first")
+		default:
+			err = mutants[len(mutants)-1].add(keyword, value)
+		}
+		if err != nil {
+			return nil, fmt.Errorf("line %d: %w", i+1, err)
+		}
+	}
+	for _, m := range mutants {
+		if m.Write == "" || len(m.Edits) == 0 || len(m.Tests) == 0 {
+			return nil, fmt.Errorf("mutant %s needs a write, a file and a test", m.Name)
+		}
+	}
+	return mutants, nil
+}
+
+// add adds one line of the table to m.
+func (m *Mutant) add(keyword, value string) error {
+	last := len(m.Edits) - 1
+	switch {
+	case keyword == "test":
+		name, dir, elsewhere := strings.Cut(value, " in ")
+		if !elsewhere {
+			dir = m.Backend
+		}
+		m.Tests = append(m.Tests, Test{Dir: dir, Name: name})
+	case keyword == "file":
+		m.Edits = append(m.Edits, Edit{File: value})
+	case keyword == "-" && last >= 0:
+		m.Edits[last].Old = append(m.Edits[last].Old, value)
+	case keyword == "+" && last >= 0:
+		m.Edits[last].New = append(m.Edits[last].New, value)
+	default:
+		return fmt.Errorf("unexpected %q", keyword)
+	}
+	return nil
+}
+
+// Sources returns the mutated text of each file that m edits. It writes nothing.
+func (m Mutant) Sources() (map[string]string, error) {
+	sources := make(map[string]string)
+	for _, edit := range m.Edits {
+		source, edited := sources[edit.File]
+		if !edited {
+			text, err := os.ReadFile(edit.File)
+			if err != nil {
+				return nil, err
+			}
+			source = string(text)
+		}
+		old := strings.Join(edit.Old, "\n")
+		if n := strings.Count(source, old); n != 1 {
+			return nil, fmt.Errorf("%s has %q %d times, want once", edit.File, old, n)
+		}
+		sources[edit.File] = strings.Replace(source, old, strings.Join(edit.New, "\n"), 1)
+	}
+	return sources, nil
+}

@@ -5,7 +5,7 @@
 .PHONY: help setup setup-long test-short test test-all test-long test-modules check images mmdebstrap test-containers test-matrix bench torture model mutate update
 .NOTPARALLEL: # many tests depend on timing
 
-NESTED := bench containers examples/recipes lockerotel s3backend
+NESTED := bench containers examples/recipes internal/test/drivers lockerotel s3backend
 # Code in nested modules is linted from this commit on.
 RELEASE := 2eec176
 # Without inlining and debug information, large servers compile sooner.
@@ -75,7 +75,7 @@ test-long: setup bin/kube-apiserver ## run the long tier of the root module
 	$(LONG_TEST) -tags locker_portable -run TestMixedVersions/file ./internal/test/compat
 
 test-modules: setup-long ## run the long tier of the nested modules
-	set -e; for module in s3backend lockerotel examples/recipes; do (cd $$module && $(LONG_TEST) ./...); done
+	set -e; for module in s3backend lockerotel examples/recipes internal/test/drivers; do (cd $$module && $(LONG_TEST) ./...); done
 	CI=true CGO_ENABLED=0 go -C bench test -vet=off ./...
 
 # With -race, the linters and the tests share their compiled packages.

@@ -35,16 +35,10 @@ var kinds = map[string]sqlerr.Kind{
 	"58":    sqlerr.Interrupted,       // system_error
 }
 
-// serverError is implemented by the errors of pgx and lib/pq.
-type serverError interface {
-	error
-	SQLState() string
-}
-
 // Code returns the SQLSTATE of an error that the server sent, or "". It restores one that PgBouncer has
 // replaced; see serverCode.
 func Code(err error) string {
-	if e, ok := errors.AsType[serverError](err); ok {
+	if e, ok := asServerError(err); ok {
 		return serverCode(e)
 	}
 	return ""
@@ -52,7 +46,7 @@ func Code(err error) string {
 
 // Classify returns the kind of err. It returns Other for nil and for a context's error.
 func Classify(err error) sqlerr.Kind {
-	reply, ok := errors.AsType[serverError](err)
+	reply, ok := asServerError(err)
 	if !ok || len(reply.SQLState()) != 5 {
 		return Network(err)
 	}

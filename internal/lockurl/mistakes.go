@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"net/url"
 	"regexp"
+	"slices"
 	"strings"
 )
 
@@ -108,5 +109,6 @@ func namesServer(u *url.URL) bool {
 	query := u.Query()
 	// postgres:///db is libpq's usual way to name the local server.
 	localPostgres := strings.HasPrefix(u.Scheme, "postgres") && u.Path != "" && !u.OmitHost
-	return u.Hostname() != "" || localPostgres || query.Has("host") || query.Has("service") || query.Has("socket")
+	inQuery := slices.ContainsFunc([]string{"host", "service", "socket", "socketPath", "unix_socket"}, query.Has)
+	return u.Hostname() != "" || localPostgres || inQuery
 }

@@ -53,7 +53,11 @@ func Parse(raw string, registered []string, foreign ...string) (u *url.URL, warn
 	if path, _, _ := strings.Cut(rest, "?"); builtin && scheme == "redis+unix" && strayPassword.MatchString(path) {
 		return nil, nil, errParameterInPath
 	}
-	if u, err = parseSyntax(scheme, rest); err != nil {
+	parse := parseSyntax
+	if builtin && strings.HasPrefix(scheme, "postgres") {
+		parse = parsePostgres
+	}
+	if u, err = parse(scheme, rest); err != nil {
 		return nil, nil, err
 	}
 	if b.network {

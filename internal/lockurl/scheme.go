@@ -54,7 +54,7 @@ func resolveAlias(scheme string) string {
 	switch base, driver, _ := strings.Cut(scheme, "+"); {
 	case scheme == "unix":
 		return "redis+unix"
-	case scheme == "mysql2":
+	case scheme == "mysql2", scheme == "trilogy":
 		return "mysql"
 	case (base == "postgres" || base == "postgresql") && slices.Contains(postgresDrivers, driver),
 		(base == "mysql" || base == "mariadb") && slices.Contains(mysqlDrivers, driver):

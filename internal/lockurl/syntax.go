@@ -10,6 +10,8 @@ import (
 
 const escapeHint = "write / as %2F, ? as %3F, # as %23, @ as %40, % as %25 and a space as %20"
 
+var errEscape = errors.New("the URL has an invalid escape: write % as %25")
+
 // localPath matches the three forms of a file URL's path, unless it could contain user:password@.
 var localPath = regexp.MustCompile(`^(?://localhost|//)?/[^/:][^:]*$`)
 
@@ -50,7 +52,7 @@ func parseStandard(text string) (*url.URL, error) {
 	case err == nil:
 		return u, nil
 	case badEscape:
-		return nil, errors.New("the URL has an invalid escape: write % as %25")
+		return nil, errEscape
 	case strings.ContainsFunc(text, unicode.IsControl):
 		return nil, errors.New("the URL contains a line break or another control character")
 	}
@@ -64,14 +66,23 @@ func parseHosts(list string) (string, error) {
 	}
 	hosts := strings.Split(list, ",")
 	for i, host := range hosts {
-		u, err := url.Parse("x://" + host)
-		bareIPv6 := strings.Count(host, ":") > 1 && host[0] != '['
-		if err != nil || bareIPv6 || host == "" {
-			return "", explainHost(host)
+		u, err := parseHost(host)
+		if err != nil {
+			return "", err
 		}
 		hosts[i] = u.Host
 	}
 	return strings.Join(hosts, ","), nil
+}
+
+// parseHost returns a URL with one host, which may have a port.
+func parseHost(host string) (*url.URL, error) {
+	u, err := url.Parse("x://" + host)
+	bareIPv6 := strings.Count(host, ":") > 1 && host[0] != '['
+	if err != nil || bareIPv6 || host == "" {
+		return nil, explainHost(host)
+	}
+	return u, nil
 }
 
 func explainHost(host string) error {
@@ -86,7 +97,7 @@ func explainHost(host string) error {
 		return errors.New("the URL's host contains an unexpanded variable")
 	case strings.HasPrefix(strings.ToUpper(host), "%2F"):
 		return errors.New("the URL's host is a path: for a socket, write " +
-			"postgres:///db?host=/directory or redis+unix:///path")
+			"postgres:///db?host=/directory, mysql:///db?socket=/path or redis+unix:///path")
 	}
 	return errors.New("the URL has an invalid host or port: write host:1234, [::1]:1234 or h1:1234,h2:1234")
 }

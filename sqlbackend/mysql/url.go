@@ -34,14 +34,6 @@ func init() {
 	locker.Register("mariadb", open)
 }
 
-// ignored lists session settings and options of JDBC drivers that do not affect locks.
-var ignored = strings.Fields(`
-	loc time_zone sql_mode autocommit transaction_isolation tx_isolation
-	serverTimezone connectionTimeZone useLegacyDatetimeCode zeroDateTimeBehavior tinyInt1isBit
-	useUnicode characterEncoding characterSetResults connectionCollation
-	allowPublicKeyRetrieval allowMultiQueries autoReconnect createDatabaseIfNotExist
-	rewriteBatchedStatements cachePrepStmts prepStmtCacheSize prepStmtCacheSqlLimit useServerPrepStmts`)
-
 func open(ctx context.Context, cfg locker.Config) (locker.Locker, error) {
 	settings, params := opener.New(cfg.Logger)
 	config, err := parseURL(cfg.URL, params)
@@ -100,6 +92,8 @@ func (boundedConnector) LoginRefused(err error) bool {
 func parseURL(u *url.URL, params urlparam.Set) (*driver.Config, error) {
 	var socket, user, password string
 	var security tlsParams
+	var connectTimeout time.Duration
+	params["connect_timeout"] = durationOrZero(&connectTimeout)
 	params["socket"] = urlparam.String(&socket)
 	params["user"] = urlparam.String(&user)
 	params["password"] = urlparam.String(&password)
@@ -108,6 +102,7 @@ func parseURL(u *url.URL, params urlparam.Set) (*driver.Config, error) {
 	if err != nil {
 		return nil, err
 	}
+	config.Timeout = cmp.Or(config.Timeout, connectTimeout)
 	addrs := urlparam.Addrs(u, "3306")
 	config.Net = "tcp"
 	config.Addr = addrs[0]
@@ -128,22 +123,41 @@ func parseURL(u *url.URL, params urlparam.Set) (*driver.Config, error) {
 		return nil, errors.New("the database name contains a parameter: start the parameters with ?")
 	case socket != "":
 		config.Net = "unix"
-		config.Addr = socket
+		config.Addr = withoutParentheses(socket)
 	case u.Host == "":
 		return nil, errors.New("the URL has no host and no socket parameter")
 	}
 	return config, security.apply(config)
 }
 
+// durationOrZero also accepts 0, which means no limit to other clients. Here it leaves the default.
+func durationOrZero(to *time.Duration) urlparam.Parser {
+	return func(value string) error {
+		if value == "0" {
+			return nil
+		}
+		return urlparam.Duration(to)(value)
+	}
+}
+
+// withoutParentheses reads a path that may be written as in Prisma's socket=(/run/mysqld.sock).
+func withoutParentheses(path string) string {
+	if strings.HasPrefix(path, "(") && strings.HasSuffix(path, ")") {
+		return path[1 : len(path)-1]
+	}
+	return path
+}
+
 // parseQuery takes this package's parameters and leaves the rest to the driver.
 func parseQuery(query url.Values, params urlparam.Set) (*driver.Config, error) {
-	rest, err := params.Take(query)
+	translated, err := translate(query)
 	if err != nil {
 		return nil, err
 	}
-	maps.DeleteFunc(rest, func(name string, _ []string) bool {
-		return slices.Contains(ignored, name) || urlparam.IsFramework(name)
-	})
+	rest, err := params.Take(translated)
+	if err != nil {
+		return nil, err
+	}
 	// The driver's errors quote a value but not its name, and it sends unknown parameters as SQL.
 	for _, name := range slices.Sorted(maps.Keys(rest)) {
 		if name != "strict" { // the driver panics on this one

@@ -19,7 +19,8 @@ import (
 	_ "github.com/locker/locker/sqlbackend/postgres"
 )
 
-// variant is another spelling of a URL. ADDR, PORT, SOCKET and SOCKETDIR stand for the server's.
+// variant is another spelling of a URL. ADDR, PORT, SOCKET and SOCKETDIR stand for the server's, and
+// ENCODEDDIR is SOCKETDIR with percent-encoding.
 type variant struct {
 	url   string
 	cause string // part of the error from Open, or sameLock
@@ -32,6 +33,7 @@ const sameLock = ""
 func checkVariants(t *testing.T, server *servertest.Server, clean string, variants []variant) {
 	_, port, _ := net.SplitHostPort(server.Addr)
 	expand := strings.NewReplacer("ADDR", server.Addr, "PORT", port,
+		"ENCODEDDIR", strings.ReplaceAll(filepath.Dir(server.Socket), "/", "%2F"),
 		"SOCKETDIR", filepath.Dir(server.Socket), "SOCKET", server.Socket).Replace
 	dial := func(ctx context.Context, network, addr string) (net.Conn, error) {
 		if addr != server.Addr && addr != server.Socket {
@@ -121,6 +123,7 @@ func postgresVariants(scheme string) []variant {
 		{clean + "?pool_max_conns=5&schema=public&pgbouncer=true&keepalives=1", sameLock},
 		{clean + "?search_path=information_schema&options=-c%20work_mem%3D8MB&statement_timeout=9000&TimeZone=UTC", sameLock},
 		{scheme + "://ADDR/postgres?user=postgres&password=s3cret", sameLock},
+		{scheme + "://postgres@ENCODEDDIR:PORT/postgres?max_idle_connection_lifetime=60", sameLock},
 		{clean + "?prefx=a", `"prefx"`},
 		{clean + "?connect_timeout=5s", "connect_timeout"},
 		{clean + "&password=s3cret", "in its path"},
@@ -156,6 +159,10 @@ func TestURLsOfMySQL(t *testing.T) {
 		{"mysql+pymysql://root@ADDR/test?charset=utf8mb4", sameLock},
 		{"mysql2://root@ADDR/test?pool=5&encoding=utf8mb4&reconnect=true", sameLock},
 		{"mariadb+mariadbconnector://root@/test?socket=SOCKET", sameLock},
+		{"mysql://root@localhost/test?socket=(SOCKET)&connect_timeout=30&pool_timeout=30", sameLock},
+		{"mysql+pymysql://root@/test?unix_socket=SOCKET&read_timeout=30", sameLock},
+		{"mysql://root@/test?socketPath=SOCKET&connectionLimit=5&timezone=Z", sameLock},
+		{"mysql://root@ADDR/test?sslaccept=strict", "TLS"},
 		{"mysql://root@ADDR/test?tabel=a", `"tabel"`},
 		{"mysql://nobody:s3cret@ADDR/test", "denied"},
 		{"mysql:ADDR/test", "missing //"},

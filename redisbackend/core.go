@@ -144,7 +144,7 @@ func (c *core) wrap(ctx context.Context, op, key string, err error) error {
 	case ctx.Err() != nil && !errors.Is(err, ctx.Err()):
 		err = fmt.Errorf("%w: %w", ctx.Err(), err)
 	}
-	hasReserve := op == "extend" || op == "release" // they do not wait for the application's pool
+	hasReserve := op == "extend" || op == "release" // without it, the Router names the pool
 	if !hasReserve {
 		err = c.blamePool(err)
 	}

@@ -49,6 +49,9 @@ type Backend struct {
 // Each statement borrows a connection from db, so set its limit first: the locks use at most half
 // of the connections. If the application can keep all of them busy, renewals wait and locks expire.
 // In that case, open a second, small *sql.DB for the locks and set OwnsDB.
+//
+// A db from pgx's stdlib.OpenDBFromPool hides its pool's size, so the locks can take the whole pool
+// unless you pass that size to db.SetMaxOpenConns.
 func New(ctx context.Context, db *sql.DB, dialect Dialect, opts Options) (*Backend, error) {
 	if db == nil {
 		return nil, backend.Wrap(string(dialect), "open", "", errors.New("the database is nil"))
@@ -145,7 +148,7 @@ func (s *store) setUp(ctx context.Context) (settings, error) {
 	_, err = s.Get(ctx, floorKey)
 	missing := classify(err) == sqlerr.MissingTable
 	if !missing || !s.mayCreate {
-		return server, err
+		return server, explainForeign(err, s.sql.table)
 	}
 	// On PostgreSQL, IF NOT EXISTS can fail when another process creates the table at the same time.
 	createErr := s.explain(s.createTable(ctx, s.sql.table, s.sql.create))

@@ -10,6 +10,7 @@ import (
 	"strings"
 
 	"github.com/locker/locker"
+	"github.com/locker/locker/internal/backend/sqlerr"
 )
 
 // A table loses its primary key if it is copied with CREATE TABLE AS. MySQL then accepts a row from
@@ -19,7 +20,7 @@ var errNoKey = errors.New("has no primary key or unique key")
 
 // findLeasesKey checks the lock table's key, and makes MySQL's statements use it.
 func (s *store) findLeasesKey(ctx context.Context) error {
-	index, err := s.uniqueKey(ctx, s.sql.qualify(s.sql.name), "lock_key")
+	index, err := s.leasesKey(ctx)
 	if index != "" {
 		s.sql.byKey = "FORCE INDEX (" + index + ")"
 	}
@@ -31,9 +32,31 @@ func (s *store) checkRecordsKey(ctx context.Context) error {
 	if s.sql.postgres || s.recordsChecked.Load() {
 		return nil
 	}
-	_, err := s.uniqueKey(ctx, s.records.table, "scope", "lock_key")
+	_, err := s.recordsKey(ctx)
 	s.recordsChecked.Store(err == nil)
 	return err
+}
+
+func (s *store) leasesKey(ctx context.Context) (index string, _ error) {
+	return s.ownKey(ctx, s.sql.qualify(s.sql.name), columns, "lock_key")
+}
+
+func (s *store) recordsKey(ctx context.Context) (index string, _ error) {
+	return s.ownKey(ctx, s.records.table, "scope, lock_key, token, seq, value", "scope", "lock_key")
+}
+
+// ownKey is uniqueKey, but does not advise changing another program's table: if a table without the
+// key also lacks one of the required columns, the error is errForeignTable.
+func (s *store) ownKey(ctx context.Context, table, required string, key ...string) (index string, _ error) {
+	index, keyErr := s.uniqueKey(ctx, table, key...)
+	if !errors.Is(keyErr, errNoKey) {
+		return index, keyErr
+	}
+	err := s.checkColumns(ctx, table, required)
+	if err == nil || classify(err) == sqlerr.Denied {
+		return "", keyErr
+	}
+	return "", err
 }
 
 // postgresLacksKey selects true if table $1 has no unique index within the columns that $2 lists.

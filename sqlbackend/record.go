@@ -135,6 +135,7 @@ func (s *store) ClaimRecord(ctx context.Context, key string, token uint64) (lock
 	if err == nil && rec.Token != token {
 		return locker.Record{}, locker.ErrStaleToken
 	}
+	err = explainForeign(err, s.records.table)
 	return rec, explain(err, s.records.table, s.records.Create)
 }
 
@@ -178,6 +179,7 @@ func (s *store) ReadRecord(ctx context.Context, key string) (locker.Record, erro
 	if classify(err) == sqlerr.MissingTable {
 		return locker.Record{Key: key}, nil
 	}
+	err = explainForeign(err, s.records.table)
 	return rec, explain(err, s.records.table, s.records.Create)
 }
 

@@ -74,10 +74,10 @@ func (s *store) review(ctx context.Context) ([]locker.Finding, error) {
 	if s.postgresSays(ctx, pgpublication.Covers(s.sql.table)) {
 		findings = append(findings, pgpublication.Finding(s.sql.create, s.records.Create, PostgresGuardTable))
 	}
-	_, leasesErr := s.uniqueKey(ctx, s.sql.table, "lock_key")
-	_, recordsErr := s.uniqueKey(ctx, s.records.table, "scope", "lock_key")
+	_, leasesErr := s.leasesKey(ctx)
+	_, recordsErr := s.recordsKey(ctx)
 	for _, err := range []error{leasesErr, recordsErr} {
-		if errors.Is(err, errNoKey) {
+		if errors.Is(err, errNoKey) || errors.Is(err, errForeignTable) {
 			findings = append(findings, locker.Finding{Topic: "schema", Severity: locker.SeverityUnsafe, Message: err.Error()})
 		} else if err != nil {
 			return nil, err

@@ -1,0 +1,33 @@
+package sqlbackend
+
+import (
+	"context"
+	"errors"
+	"fmt"
+
+	"github.com/locker/locker/internal/backend/pgerr"
+)
+
+var errForeignTable = errors.New("is not locker's")
+
+// checkColumns returns errForeignTable if table lacks one of the listed columns.
+func (s *store) checkColumns(ctx context.Context, table, list string) error {
+	_, err := run(ctx, s.pool, reading, func(c session) ([][]string, error) {
+		return c.texts("SELECT " + list + " FROM " + table + " LIMIT 0")
+	})
+	return explainForeign(err, table)
+}
+
+// explainForeign turns the server's error for an unknown column of table into errForeignTable.
+func explainForeign(err error, table string) error {
+	const (
+		postgres = "42703" // undefined_column
+		mysql    = "1054"  // ER_BAD_FIELD_ERROR
+	)
+	lacksColumn := err != nil && (pgerr.Code(err) == postgres || mysqlNumber(err) == mysql)
+	if !lacksColumn {
+		return err
+	}
+	return fmt.Errorf("table %s %w: choose another name with the URL parameter table or Options.Table: %w",
+		table, errForeignTable, err)
+}

@@ -7,6 +7,9 @@ import (
 	"fmt"
 	"log"
 
+	"github.com/jackc/pgx/v5/pgxpool"
+	"github.com/jackc/pgx/v5/stdlib"
+
 	"github.com/locker/locker"
 	"github.com/locker/locker/sqlbackend"
 )
@@ -39,6 +42,27 @@ func ExampleNew() {
 		log.Fatal(err)
 	}
 	// Output: holding invoice/42
+}
+
+// The locks leave half of a pgxpool.Pool to the application only if they are told its size.
+func ExampleNew_pgxpool() {
+	ctx := context.Background()
+	pool, err := pgxpool.New(ctx, databaseURL)
+	if err != nil {
+		log.Fatal(err)
+	}
+	defer pool.Close()
+
+	db := stdlib.OpenDBFromPool(pool)
+	defer db.Close()
+	db.SetMaxOpenConns(int(pool.Config().MaxConns))
+	backend, err := sqlbackend.New(ctx, db, sqlbackend.Postgres, sqlbackend.Options{})
+	if err != nil {
+		log.Fatal(err)
+	}
+	defer backend.Close()
+	fmt.Println(backend.Capabilities().Backend)
+	// Output: postgres+table
 }
 
 func ExampleGuard() {

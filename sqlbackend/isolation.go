@@ -1,7 +1,6 @@
 package sqlbackend
 
 import (
-	"database/sql/driver"
 	"strings"
 
 	"github.com/locker/locker/internal/backend/pgerr"
@@ -48,7 +47,7 @@ func (s session) transact(statement func(session) error) error {
 		return nil
 	}
 	if _, rollbackErr := s.exec("ROLLBACK"); rollbackErr != nil {
-		_ = s.conn.Raw(func(any) error { return driver.ErrBadConn }) // it may still be in the transaction
+		discard(s.conn) // it may still be in the transaction
 	}
 	return err
 }

@@ -31,6 +31,7 @@ import (
 type pool struct {
 	db        *sql.DB
 	owned     bool // db has no other user
+	hidden    hiddenPool
 	places    *places
 	idleLimit int // of an owned db
 	// recordPlaces lets writes of records fill only half of the places.
@@ -83,6 +84,7 @@ func newPool(db *sql.DB, owned bool, activity string) *pool {
 	p := &pool{
 		db:            db,
 		owned:         owned,
+		hidden:        hiddenPool{db: db},
 		places:        newPlaces(size),
 		idleLimit:     size + 1,
 		recordPlaces:  newPlaces(max(1, size/2)),
@@ -180,7 +182,7 @@ const maxRollbacks = 10
 //
 // After a connection fails or finds the server read-only, send is repeated once on a new one, which may
 // reach the new primary. The application's pool cannot be emptied, so there it is repeated once for each
-// connection that may have failed in the same way.
+// connection that may have failed in the same way, or until a hiddenPool opens a new one.
 //
 // The server ends a lock wait in about half of the time that a call may take, so send is also
 // repeated once after that. A batch is not, because it would block its other rows again.
@@ -192,6 +194,7 @@ func run[T any](ctx context.Context, p *pool, priority priority, send func(sessi
 	if !p.owned {
 		reconnectsLeft += p.db.Stats().Idle
 	}
+	ctx, mayRepeatHidden := p.hidden.trace(ctx)
 	unknown := false // a try may have had an effect
 	setLevel := false
 	for {
@@ -201,6 +204,7 @@ func run[T any](ctx context.Context, p *pool, priority priority, send func(sessi
 		}
 		result, sent, err := try(ctx, p, priority, next)
 		if err == nil {
+			p.hidden.resetRepeats()
 			return result, nil
 		}
 		kind := classify(err)
@@ -225,6 +229,8 @@ func run[T any](ctx context.Context, p *pool, priority priority, send func(sessi
 			continue
 		case spoilsConnection(err) && reconnectsLeft > 0:
 			reconnectsLeft--
+			continue
+		case spoilsConnection(err) && mayRepeatHidden():
 			continue
 		}
 		if kind.Outage() {
@@ -359,7 +365,7 @@ func (p *pool) take(ctx context.Context, priority priority) (place int, free fun
 // demoted this one has probably done the same to the idle ones.
 func (p *pool) release(conn *sql.Conn, err error) {
 	if spoilsConnection(err) {
-		_ = conn.Raw(func(any) error { return driver.ErrBadConn })
+		discard(conn)
 		p.dropIdle()
 	}
 	_ = conn.Close() // fails if it was discarded
@@ -371,9 +377,10 @@ func spoilsConnection(err error) bool {
 	return kind == sqlerr.Disconnected || kind == sqlerr.ReadOnly || isUnfit(err)
 }
 
-// dropIdle makes later statements use new connections, unless the pool is the application's.
+// dropIdle makes later statements use new connections, unless the pool is the application's. It leaves
+// a hiddenPool alone too, whose other users would lack the connections that db kept idle.
 func (p *pool) dropIdle() {
-	if p.owned {
+	if p.owned && !p.hidden.likely() {
 		p.db.SetMaxIdleConns(0)
 		p.db.SetMaxIdleConns(max(p.idleLimit, p.db.Stats().MaxOpenConnections))
 	}

@@ -13,15 +13,13 @@ import (
 	"github.com/locker/locker/internal/pace"
 )
 
-// unserved is for a *sql.DB that keeps no connections. It probably takes them from another pool, such as
-// a pgxpool.Pool, whose state cannot be seen.
+// unserved is for a hiddenPool, whose state cannot be seen.
 const unserved = "no connection in time: the application's pool is full, or the server is not replying"
 
 // shortage is the evidence that calls are waiting for the application's pool, and not for the server.
 type shortage struct {
 	mu        sync.Mutex
 	foundFull bool      // the latest request for a connection had to wait for one that was in use
-	foundIdle bool      // some request has found an idle connection; see unserved
 	since     time.Time // when the requests that have had no result began; zero if there are none
 }
 
@@ -31,6 +29,7 @@ func isFull(stats sql.DBStats) bool {
 
 // borrow is p.db.Conn, and notes a shortage in the application's pool.
 func (p *pool) borrow(ctx context.Context) (*sql.Conn, error) {
+	p.hidden.observe()
 	if p.owned {
 		return p.db.Conn(ctx)
 	}
@@ -41,7 +40,6 @@ func (s *shortage) watch(ctx context.Context, db *sql.DB) (*sql.Conn, error) {
 	stats := db.Stats()
 	s.mu.Lock()
 	s.foundFull = isFull(stats)
-	s.foundIdle = s.foundIdle || stats.Idle > 0
 	if s.since.IsZero() {
 		s.since = time.Now()
 	}
@@ -57,14 +55,14 @@ func (s *shortage) watch(ctx context.Context, db *sql.DB) (*sql.Conn, error) {
 }
 
 // cause describes the shortage. It returns "" if there is none.
-func (s *shortage) cause(stats sql.DBStats) string {
+func (s *shortage) cause(stats sql.DBStats, mayBeHidden bool) string {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	waitedLong := !s.since.IsZero() && time.Since(s.since) > pace.Silence
 	switch {
 	case s.foundFull && isFull(stats):
 		return backend.FullPool(stats.MaxOpenConnections)
-	case waitedLong && !s.foundIdle:
+	case waitedLong && mayBeHidden:
 		return unserved
 	}
 	return ""
@@ -80,7 +78,7 @@ func (p *pool) blame(err error) error {
 	if namesCause || len(p.late()) > 0 {
 		return err
 	}
-	if cause := p.shortage.cause(p.db.Stats()); cause != "" {
+	if cause := p.shortage.cause(p.db.Stats(), !p.hidden.foundIdle.Load()); cause != "" {
 		return backend.Reword(err, cause)
 	}
 	return err

@@ -1,0 +1,79 @@
+package sqlbackend
+
+import (
+	"context"
+	"database/sql"
+	"database/sql/driver"
+	"net/http/httptrace"
+	"reflect"
+	"sync/atomic"
+
+	"github.com/locker/locker/internal/pace"
+)
+
+// maxHiddenRepeats is more than the connections that a pool is likely to have. It ends the repeats if
+// the application's dialer cannot be observed, or its connections cannot be closed.
+const maxHiddenRepeats = 256
+
+// hiddenPool stands for a pool behind the *sql.DB, as with pgx's stdlib.OpenDBFromPool. Its size and its
+// idle connections cannot be seen, so only a dial shows that its stale connections are used up.
+type hiddenPool struct {
+	db        *sql.DB
+	foundIdle atomic.Bool  // db has had an idle connection of its own
+	repeats   atomic.Int64 // requested by all calls since the latest dial or success
+}
+
+// observe is called before each request for a connection.
+func (h *hiddenPool) observe() {
+	if !h.foundIdle.Load() && h.db.Stats().Idle > 0 {
+		h.foundIdle.Store(true)
+	}
+}
+
+// likely reports whether db has closed connections instead of keeping any. It then probably takes them
+// from another pool.
+func (h *hiddenPool) likely() bool {
+	return !h.foundIdle.Load() && h.db.Stats().MaxIdleClosed > 0
+}
+
+// trace returns the context for one statement's tries. After a connection has failed, mayRepeat reports
+// whether the statement has yet to get a new one, and counts the repeat.
+func (h *hiddenPool) trace(ctx context.Context) (_ context.Context, mayRepeat func() bool) {
+	if !h.likely() {
+		return ctx, func() bool { return false }
+	}
+	var dialed atomic.Bool
+	// A net.Dialer calls this hook for any protocol.
+	ctx = httptrace.WithClientTrace(ctx, &httptrace.ClientTrace{ConnectStart: func(_, _ string) {
+		dialed.Store(true)
+		h.resetRepeats()
+	}})
+	return ctx, func() bool { return !dialed.Load() && h.repeats.Add(1) <= maxHiddenRepeats }
+}
+
+func (h *hiddenPool) resetRepeats() { h.repeats.Store(0) }
+
+// discard closes a connection, so that no pool lends it again.
+func discard(conn *sql.Conn) {
+	_ = conn.Raw(func(driverConn any) error {
+		closePgx(driverConn)
+		return driver.ErrBadConn
+	})
+}
+
+// closePgx closes the *pgx.Conn within a connection of pgx's driver, whose own Close would return it to a
+// pgxpool.Pool. It needs reflection, because this package must not import a driver.
+func closePgx(driverConn any) {
+	if wrapper, ok := driverConn.(interface{ Raw() driver.Conn }); ok { // as in otelsql
+		driverConn = wrapper.Raw()
+	}
+	getter := reflect.ValueOf(driverConn).MethodByName("Conn")
+	if !getter.IsValid() || getter.Type().NumIn() != 0 || getter.Type().NumOut() != 1 {
+		return
+	}
+	if conn, ok := getter.Call(nil)[0].Interface().(interface{ Close(context.Context) error }); ok {
+		ctx, cancel := context.WithTimeout(context.Background(), pace.Silence)
+		defer cancel()
+		_ = conn.Close(ctx) // it closes the socket in any case
+	}
+}

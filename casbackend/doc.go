@@ -33,25 +33,41 @@
 //
 //   - A grant writes over a version that it has read as released or expired. Its token is the store's
 //     time in microseconds, or the previous token plus one if that is greater. Checks: exclusive,
-//     interleaved-takeover, tokens-increase.
-//   - On a [Pruner], a missing record is first created as free, and then read. Checks: retaken-keys.
+//     restart-without-data, TestWriteNeedsTheVersionThatWasRead, TestCoarseClockNeverEndsLeaseEarly,
+//     TestPrunerKeepsTokenThatIsAheadOfClock.
+//   - A repeated request rewrites its own lease if that has not expired, and keeps its token. Checks:
+//     exclusive, TestRepeatedRequestKeepsOnlyAnUnexpiredLease.
+//   - On a [Pruner], a missing record is first created as free, and then read. Checks:
+//     TestDelayedCreateGrantsNothing, TestTokenIsReadAfterCreate.
 //   - A renewal writes over a version that it knows to be the holder's. A [Renewer] instead needs a
-//     record that still has the lease's ID, token and TTL, and has not expired. Checks: late-extend,
-//     no-resurrection, storetest/renew.
-//   - A release and Break also write over a version that they know to be the holder's. Checks:
-//     late-release, interleaved-at-expiry, break.
+//     record that still has the lease's ID, token and TTL, and has not expired. That is the Store's
+//     duty, and a lease that it skips does not count as renewed. Checks: transfer,
+//     TestWriteNeedsTheVersionThatWasRead, TestFormerHolderCannotWrite,
+//     TestRepeatedRequestKeepsOnlyAnUnexpiredLease, TestExpiredLeaseIsNotRevived.
+//   - A release and Break also write over a version that they know to be the holder's. Checks: break,
+//     TestWriteNeedsTheVersionThatWasRead, TestFormerHolderCannotWrite.
 //   - So does a transfer. It keeps the token, so the key is never free, and the sender's late writes
-//     fail. Checks: transfer-once, transfer-faults.
+//     fail. Checks: transfer-once, transfer, TestWriteNeedsTheVersionThatWasRead,
+//     TestExpiredLeaseIsNotRevived.
+//   - A transfer that revokes the lock, as locker break --safe does, never shortens the lease. Checks:
+//     TestRevocationDoesNotShortenTheLease.
 //   - A withdrawal starts no more writes for a request, and gives the record a new version, so that one
 //     in flight fails. A free key, or one that the request holds, is written as released, with the next
-//     token. A transfer's sender keeps the time that it has left. Checks: late-acquire,
-//     ambiguous-acquire.
+//     token. A transfer's sender keeps the time that it has left. Checks: acquire-is-idempotent,
+//     transfer-faults, TestCleanUpDefeatsWriteInFlight, TestCleanUpUndoesWriteThatOvertakesIt,
+//     TestWriteNeedsTheVersionThatWasRead, TestWithdrawalKeepsTokensIncreasing,
+//     TestWithdrawalStopsATransferAndKeepsTheSender.
 //   - The clean-up and Forget delete a free record by its version, once a [Deleter]'s floor covers its
 //     token or a [Pruner]'s clock has passed it. The clean-up keeps a record for longer than a read and
 //     its write may take, so a rival's record cannot come and go during an attempt that succeeds.
-//     Checks: retaken-keys, storetest/floor, storetest/prune.
-//   - Waiters' notices, and jobs' records unless the Store keeps those itself, are written under reserved
-//     keys, which no lock can have. Checks: record-and-lock, record-fence.
+//     Checks: TestLateCreateFailsAfterDeletion, TestTokensSurviveDeletionAndClockSetBack,
+//     TestCleanUpKeepsARecordForLongerThanAnAttempt, TestSlowAttemptIsNotAGrant,
+//     TestPrunerKeepsTokenThatIsAheadOfClock, TestCleanUpSparesARetakenKey, TestBrokenOptionalMethods,
+//     TestForget, TestWriteNeedsTheVersionThatWasRead.
+//   - Waiters' notices, and jobs' records unless the Store keeps those itself, are written under
+//     reserved keys, which no lock can have. Checks: TestNoticesAndRecordsHaveReservedKeys.
+//   - A claim of a job's record only raises its fence. A write needs the fence's token, and a sequence
+//     number that is not lower. A deletion is not fenced. Checks: TestRecords.
 //
 // Turns and pauses are in internal/fairness, which cannot write a lock's record. Package sqlbackend
 // describes the grant in one step that only its PostgreSQL table has.

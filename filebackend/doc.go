@@ -25,26 +25,29 @@
 // files. After a deletion, tokens restart at the wall clock, which must have passed the last one.
 //
 // Every update of a key runs under the same flock(2). Leases expire by the boot clock, which cannot be
-// set, so the holder's deadline comes first. A reboot ends the holders along with their locks.
+// set, so the holder's deadline comes first. A reboot ends the holders along with their locks. Checks:
+// TestGrantNeedsItsFileLocks.
 //
 // The writes, each with its condition and the checks that test it:
 //
 //   - A grant, also one to a waiter, needs a key on which no unexpired lease excludes the request.
-//     Checks: exclusive, readers-exclusion, waited-grant.
+//     Checks: exclusive, waited-grant, readers-exclusion.
 //   - A key's tokens come from one counter, under that same flock. It reserves them in blocks, and
 //     syncs each reservation before using it, so a crash can skip tokens but not repeat them. Checks:
-//     tokens-increase, TestReboot.
-//   - A renewal needs an unexpired lease with the request's ID. Checks: no-resurrection,
-//     extend-is-idempotent.
+//     tokens-increase, TestTokensSurviveRebootWithoutTheClock, TestGrantNeedsItsFileLocks,
+//     TestReservationIsSyncedBeforeItsUse.
+//   - A renewal needs an unexpired lease with the request's ID. Checks: late-extend,
+//     TestExpiredLeaseIsNotRenewed.
 //   - A release or a withdrawal removes only the request with its ID, which is not granted again.
-//     Checks: release-twice, acquire-is-idempotent, withdrawn-while-waiting.
+//     Checks: late-release, acquire-is-idempotent, TestWithdrawalKeepsOtherWaiters.
 //   - A transfer needs the holder's ID and token. It replaces the ID, so the key is never free. One
-//     that revokes the lock never shortens the lease. Checks: transfer, transfer-once.
+//     that revokes the lock never shortens the lease. Checks: transfer-once, transfer,
+//     TestRevocationDoesNotShortenTheLease.
 //   - Break needs the holder's token. Checks: break.
-//   - The sweep removes expired leases, and the files of dead processes. Checks: TestSweep.
+//   - The sweep removes expired leases, and the files of dead processes. It removes a lease by an
+//     ordinary update, so its earlier looks at the expiry only save work. Checks: TestSweep.
 //   - A claim of a job's record only raises its fence. A write needs the fence's token, and a sequence
-//     number that is not lower. A deletion is not fenced. Checks: record-fence, record-atomic,
-//     record-late-call.
+//     number that is not lower. A deletion is not fenced. Checks: record-fence, record-atomic.
 //
 // # Implementation
 //

@@ -122,10 +122,13 @@ func replaceDurably(path string, temp *os.File, data []byte) error {
 	return syncDir(filepath.Dir(path))
 }
 
+// fsync is a variable so that a test can make it fail.
+var fsync = (*os.File).Sync
+
 // writeAndSync also closes the file.
 func writeAndSync(file *os.File, data []byte) error {
 	_, err := file.Write(data)
-	return errors.Join(err, file.Sync(), file.Close())
+	return errors.Join(err, fsync(file), file.Close())
 }
 
 func syncDir(path string) error {
@@ -133,7 +136,7 @@ func syncDir(path string) error {
 	if err != nil {
 		return err
 	}
-	return errors.Join(dir.Sync(), dir.Close())
+	return errors.Join(fsync(dir), dir.Close())
 }
 
 func isMissing(path string) bool {

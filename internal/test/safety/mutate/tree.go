@@ -56,10 +56,14 @@ func (t *tree) result(test safety.Test) result {
 	return t.results[test]
 }
 
+// unoptimized halves the time to compile a mutant, which is most of a run.
+const unoptimized = "-gcflags=github.com/locker/locker/...=-N -l -dwarf=false"
+
 func (t *tree) run(test safety.Test) result {
 	binary := t.temp(test.Dir + ".test")
 	if _, err := os.Stat(binary); err != nil {
-		output, ok := execute(test.Dir, "go", "test", "-c", "-vet=off", "-ldflags=-s -w", "-overlay", t.temp("overlay.json"), "-o", binary)
+		output, ok := execute(test.Dir, "go", "test", "-c", "-vet=off", unoptimized, "-ldflags=-s -w",
+			"-overlay", t.temp("overlay.json"), "-o", binary)
 		if !ok {
 			return result{outcome: notCompiled, output: output}
 		}

@@ -76,14 +76,11 @@ type stallRun struct {
 }
 
 func loadStall(t *trial) {
-	locks := t.many(256)
 	ttl := (stallTTL + t.TTL - 1).Truncate(t.TTL)
 	client, spy, net := t.spied(locker.WithTTL(ttl))
-	r := &stallRun{trial: t, net: net, locks: make([]*watched, locks)}
-	t.parallel(locks, func(i int) {
-		t.limitDials(net, faultnet.Stats{}, "acquiring many locks")
-		r.locks[i] = t.hold(client, t.key(strconv.Itoa(i)))
-	})
+	r := &stallRun{trial: t, net: net}
+	r.holdLocks(client, t.many(256))
+	locks := len(r.locks)
 	r.measureRenewals(spy, ttl)
 	goroutines := backendGoroutines(t.id)
 
@@ -115,6 +112,29 @@ func loadStall(t *trial) {
 	})
 	if !exercised {
 		t.Skipf("not exercised: no renewal was due")
+	}
+}
+
+// holdLocks acquires up to n locks. It stops early at the limit on connections, so that the stall
+// still takes place.
+func (r *stallRun) holdLocks(client *locker.Client, n int) {
+	r.locks = make([]*watched, n)
+	r.parallel(n, func(i int) {
+		withinLimit := r.net.Stats().Dials <= connsPerServer*r.net.Servers()
+		if i < parallelCalls || withinLimit {
+			r.locks[i] = r.hold(client, r.key(strconv.Itoa(i)))
+		}
+	})
+	r.locks = slices.DeleteFunc(r.locks, func(lock *watched) bool { return lock == nil })
+	stats, limit := r.net.Stats(), connsPerServer*r.net.Servers()
+	if r.freesOnDisconnect() {
+		limit += len(r.locks) // each lock may have a session of its own
+	}
+	if stats.Dials > limit {
+		r.Errorf(Hygiene, "acquiring many locks opened %d connections, want at most %d", stats.Dials, limit)
+	}
+	if len(r.locks) < n {
+		r.Logf("only %d locks are stalled, because they took %d connections", len(r.locks), stats.Dials)
 	}
 }
 

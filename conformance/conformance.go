@@ -23,8 +23,9 @@
 // machine explains every failure. A repeat does at least as much as the attempt that failed, and the
 // result shows every attempt. A check is skipped if stalls explain all three, or if its calls came too
 // late to see anything. Set the environment variable CI=true to relax the liveness limits on a busy
-// machine. Because go test hides the output of passing tests, Run also appends repeated checks to the
-// file that the environment variable LOCKER_CONFORMANCE_REPEATS names, if it is set.
+// machine. Because go test hides the output of passing tests, Run also appends the checks that were
+// repeated or not exercised to the file that the environment variable LOCKER_CONFORMANCE_REPEATS names,
+// if it is set.
 package conformance
 
 import (

@@ -39,6 +39,11 @@ type Result struct {
 	effort       effort
 }
 
+// notExercised reports whether the check applies to the backend, but was skipped because it saw too little.
+func (r Result) notExercised() bool {
+	return r.Outcome == Skipped && strings.Contains(r.Seen, "not exercised")
+}
+
 // String formats the result for a test log.
 func (r Result) String() string {
 	seen := strings.ReplaceAll(strings.TrimRight(r.Seen, "\n"), "\n", "\n\t")

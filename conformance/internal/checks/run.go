@@ -50,7 +50,7 @@ func runChecksAsTests[T TestingT[T]](t T, s *suite, checks []check) {
 			mu.Lock()
 			results = append(results, result)
 			mu.Unlock()
-			if err := logRepeat(s.caps.Backend, result); err != nil {
+			if err := logDoubtful(s.caps.Backend, result); err != nil {
 				t.Error(err)
 			}
 			switch result.Outcome {
@@ -73,13 +73,14 @@ func runChecksAsTests[T TestingT[T]](t T, s *suite, checks []check) {
 	disrupt(checks, run)
 }
 
-// repeatsVar names a file that collects the results of repeated checks. Without -v, go test would
-// show no trace of a check that failed and then passed.
+// repeatsVar names a file that collects the results of checks that were repeated or not exercised.
+// Without -v, go test would show no trace of a check that failed and then passed, or that saw nothing.
 const repeatsVar = "LOCKER_CONFORMANCE_REPEATS"
 
-func logRepeat(backend string, r Result) error {
+func logDoubtful(backend string, r Result) error {
 	path := os.Getenv(repeatsVar)
-	if path == "" || r.Retries == 0 {
+	doubtful := r.Retries > 0 || r.notExercised()
+	if path == "" || !doubtful {
 		return nil
 	}
 	f, err := os.OpenFile(path, os.O_WRONLY|os.O_APPEND|os.O_CREATE, 0o600)

@@ -14,8 +14,8 @@
 // The run ends with a [Summary] that says whether a safety violation was found and what was not
 // checked. Passing is evidence that a backend is correct, not proof.
 //
-// The checks named load-* and routine-* only warn unless Harness.StrictLoad and Harness.StrictRoutine
-// are set. To test a casbackend.Store directly, use package storetest.
+// The checks named load-*, routine-* and release-after-break only warn unless Harness.StrictLoad,
+// StrictRoutine and StrictRelease are set. To test a casbackend.Store directly, use package storetest.
 //
 // If a basic property fails, such as valid tokens, the suite reports only that and stops.
 //

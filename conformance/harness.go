@@ -31,6 +31,7 @@ type Harness struct {
 	Expire func(ctx context.Context, lease locker.Lease) error
 	// EndWait destroys the server state, such as a session, that keeps a request in the queue while
 	// the client continues to wait. Leave it nil if only the waiter can give up its position.
+	// If the server can also cancel a waiting statement and keep its session, run the suite with each.
 	EndWait func(ctx context.Context, waiting locker.Request) error
 	// Small is like Open but uses the smallest connection pool that the backend supports, to check
 	// that waiters leave a connection for renewals. If it is nil, Open is used.
@@ -65,6 +66,9 @@ type Harness struct {
 	// a stale connection or one reset request fails no call and costs no lock.
 	// It also requires that a repeated Transfer applies its own label and Request.Lost.
 	StrictRoutine bool
+	// StrictRelease turns the warning of release-after-break into a failure. It verifies that Release
+	// reports a revocation that no renewal has found.
+	StrictRelease bool
 	// Frugal makes the checks that use up to hundreds of keys use only a few, for a server that is shared
 	// or bills each request. They then find fewer faults in how a backend names keys and bears load.
 	Frugal bool
@@ -143,6 +147,7 @@ func (h Harness) internal() checks.Harness {
 
 		StrictLoad:    h.StrictLoad,
 		StrictRoutine: h.StrictRoutine,
+		StrictRelease: h.StrictRelease,
 	}
 }
 

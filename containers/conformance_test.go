@@ -88,6 +88,7 @@ func testTable(t *testing.T, server *servertest.Server, url string) {
 		AtOnce:        10,
 		StrictLoad:    true,
 		StrictRoutine: true,
+		StrictRelease: true,
 		Records:       true,
 		Open:          pgtest.Opener(url),
 		Small:         pgtest.Opener(url + "&max_conns=2"),

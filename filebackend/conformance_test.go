@@ -67,10 +67,11 @@ func TestConformance(t *testing.T) {
 	folder := lockFolder(t)
 	operator := open(t, folder)
 	conformance.Run(t, conformance.Harness{
-		TTL:        time.Second,
-		Open:       opener(folder),
-		StrictLoad: true,
-		Records:    true,
+		TTL:           time.Second,
+		Open:          opener(folder),
+		StrictLoad:    true,
+		StrictRelease: true,
+		Records:       true,
 		Expire: func(ctx context.Context, lease locker.Lease) error {
 			return operator.Break(ctx, locker.Holding{Key: lease.Key, Token: lease.Token})
 		},

@@ -72,6 +72,7 @@ func TestOnServer(t *testing.T) {
 			AtOnce:        10,
 			StrictLoad:    true,
 			StrictRoutine: true,
+			StrictRelease: true,
 			Records:       true,
 			Open:          pgtest.Opener(documented),
 			Process:       pgtest.Process(documented),

@@ -21,9 +21,10 @@ func TestConformance(t *testing.T) {
 	t.Parallel()
 	store := membackend.NewStore()
 	conformance.Run(servertest.Short(t, quickChecks), conformance.Harness{
-		StrictLoad: true,
-		Records:    true,
-		TTL:        time.Second,
+		StrictLoad:    true,
+		StrictRelease: true,
+		Records:       true,
+		TTL:           time.Second,
 		Open: func(_ context.Context, net *conformance.Network) (locker.Locker, error) {
 			return net.Wrap(store.Locker()), nil
 		},

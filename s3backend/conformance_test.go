@@ -62,6 +62,7 @@ func TestConformance(t *testing.T) {
 		AtOnce:        12,
 		StrictLoad:    true,
 		StrictRoutine: true,
+		StrictRelease: true,
 		Records:       true,
 		Open:          opener(url),
 		Process: func(ctx context.Context) *exec.Cmd {

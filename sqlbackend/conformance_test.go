@@ -26,6 +26,7 @@ func (d database) harness(t *testing.T, url string) conformance.Harness {
 		AtOnce:        10,
 		StrictLoad:    true,
 		StrictRoutine: true,
+		StrictRelease: true,
 		Records:       true,
 		Open:          pgtest.Opener(url),
 		Small:         pgtest.Opener(url + "&max_conns=2"),

@@ -18,7 +18,8 @@ import (
 func TestConformance(t *testing.T) {
 	dsn := newDatabase(t) // such as "root@tcp(127.0.0.1:3306)/test", with Schema applied
 	conformance.Run(t, conformance.Harness{
-		Records: true,
+		Records:       true,
+		StrictRelease: true,
 		Open: func(ctx context.Context, network *conformance.Network) (locker.Locker, error) {
 			config, err := mysql.ParseDSN(dsn + "?interpolateParams=true")
 			if err != nil {

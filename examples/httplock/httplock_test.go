@@ -58,6 +58,7 @@ func TestConformance(t *testing.T) {
 			cmd.Env = append(os.Environ(), holdsFor+"="+s.addr)
 			return cmd
 		},
+		StrictRelease: true,
 	})
 }
 

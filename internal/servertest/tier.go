@@ -98,7 +98,7 @@ var longChecks = regexp.MustCompile("^(" + strings.Join([]string{
 	"healthy-after-loss", "heartbeat-holds", "keys-are-independent", "late-by-a-moment",
 	"locks-are-not-forgotten", "long-leases", "no-leftovers", "nothing-piles-up", "one-remote-waiter",
 	"readers-waiting-writer", "retaken-keys", "server-refuses-writes", "server-starts-timer", "shared-timer", "small-pool",
-	"token-survives-crash", "ttl-per-call", "wait-bound-race", "waited-grant", outageCheck,
+	"slow-renewal", "stale-after-restart", "token-survives-crash", "ttl-per-call", "wait-bound-race", "waited-grant", outageCheck,
 }, "|") + ")$")
 
 // waitingChecks take a few TTLs, or restart the server. Unlike longChecks, they run on every topology.

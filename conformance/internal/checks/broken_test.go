@@ -105,8 +105,9 @@ func (l faultyLocker) harness(t *testing.T) Harness {
 	}
 	s := newMortal(l.forgets)
 	return Harness{
-		TTL:        500 * time.Millisecond,
-		StrictLoad: true,
+		TTL:           500 * time.Millisecond,
+		StrictLoad:    true,
+		StrictRelease: true,
 		Open: func(_ context.Context, net *Network) (locker.Locker, error) {
 			front := with(net.Wrap(with(s.connect(), net, server)), net, client)
 			return with(front, net, func(f *faulty) { f.promises = l.promises }), nil

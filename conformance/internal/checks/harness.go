@@ -33,7 +33,7 @@ type Harness struct {
 	Frugal      bool
 	MaxConns    int
 
-	StrictLoad, StrictRoutine bool
+	StrictLoad, StrictRoutine, StrictRelease bool
 }
 
 // Server mirrors conformance.Server.

@@ -22,12 +22,14 @@ func allChecks() []check {
 		clockChecks,
 		serverClockChecks,
 		lossChecks,
+		slowRenewalChecks,
 		workChecks,
 		// The hooks of a running server come first, because a harness's own connection to it may not
 		// survive a restart.
 		resumeChecks(serverStall),
 		refusedWriteChecks,
 		resumeChecks(serverRestart),
+		staleLeaseChecks,
 		restartChecks,
 		clusterChecks,
 		isolatedChecks,
@@ -39,6 +41,7 @@ func allChecks() []check {
 		readerChecks,
 		outageChecks,
 		operatorChecks,
+		revokedReleaseChecks,
 		recordChecks,
 		transferChecks,
 		hygieneChecks,

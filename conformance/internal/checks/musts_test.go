@@ -169,6 +169,9 @@ func plantedPairs(t *testing.T) map[string][]string {
 	for _, p := range plantedAgingBugs {
 		bugs[p.check] = append(bugs[p.check], string(p.bug))
 	}
+	for _, p := range plantedSessionBugs {
+		bugs[p.check] = append(bugs[p.check], string(p.bug))
+	}
 	for _, p := range plantedVaultBugs {
 		bugs[p.check] = append(bugs[p.check], string(p.bug))
 	}

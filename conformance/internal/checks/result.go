@@ -49,8 +49,11 @@ func (r Result) String() string {
 	seen := strings.ReplaceAll(strings.TrimRight(r.Seen, "\n"), "\n", "\n\t")
 	if r.Warning != "" {
 		field := "StrictLoad"
-		if strings.HasPrefix(r.Name, "routine-") {
+		switch {
+		case strings.HasPrefix(r.Name, "routine-"):
 			field = "StrictRoutine"
+		case strings.HasPrefix(r.Name, "release-"):
+			field = "StrictRelease"
 		}
 		return fmt.Sprintf("%s passed with a warning (Harness.%s makes it a failure)\n\tclause: %s\n\tseen:   %s",
 			r.Name, field, r.Clause, seen)

@@ -45,6 +45,7 @@ type advice uint8
 const (
 	loadAdvice advice = iota + 1
 	routineAdvice
+	releaseAdvice
 )
 
 // onlyWarns reports whether the check's failures are warnings with this harness.
@@ -54,6 +55,8 @@ func (h Harness) onlyWarns(r check) bool {
 		return !h.StrictLoad
 	case routineAdvice:
 		return !h.StrictRoutine
+	case releaseAdvice:
+		return !h.StrictRelease
 	}
 	return false
 }

@@ -90,8 +90,9 @@ func run(t *testing.T, h checks.Harness, check string) {
 func memHarness(*testing.T) checks.Harness {
 	store := membackend.NewStore()
 	return checks.Harness{
-		Records:    true,
-		StrictLoad: true,
+		Records:       true,
+		StrictLoad:    true,
+		StrictRelease: true,
 		Open: func(_ context.Context, net *checks.Network) (locker.Locker, error) {
 			return net.Wrap(store.Locker()), nil
 		},
@@ -149,7 +150,8 @@ func casHarness(as func(*store) casbackend.Store) func(*testing.T) checks.Harnes
 		db := newDatabase()
 		h := startHost(t, db.serve)
 		return checks.Harness{
-			StrictLoad: true,
+			StrictLoad:    true,
+			StrictRelease: true,
 			Open: func(ctx context.Context, net *checks.Network) (locker.Locker, error) {
 				return casbackend.New(ctx, as(newStore(db, h.dialer(net))), casbackend.Options{Fencing: locker.FencingCrash})
 			},

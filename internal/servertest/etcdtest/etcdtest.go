@@ -115,6 +115,7 @@ func harness(tb testing.TB, serverURL string) conformance.Harness {
 
 		StrictLoad:    true,
 		StrictRoutine: true,
+		StrictRelease: true,
 		Records:       true,
 		Expire: func(ctx context.Context, lease locker.Lease) error {
 			return operator.Break(ctx, locker.Holding{Key: lease.Key, Token: lease.Token})

@@ -107,6 +107,7 @@ func HarnessAt(tb testing.TB, server *servertest.Server, address, more string) c
 		AtOnce:        8, // with more, starting server processes on two cores takes most of a TTL
 		StrictLoad:    true,
 		StrictRoutine: true,
+		StrictRelease: true,
 		Records:       true,
 		Open:          Opener(rawURL),
 		Small:         Opener(rawURL + "&max_conns=3"),

@@ -197,6 +197,7 @@ func harness(tb testing.TB, server *servertest.Server, prefix string) conformanc
 	h := conformance.Harness{
 		StrictLoad:    true,
 		StrictRoutine: true,
+		StrictRelease: true,
 		Records:       true,
 
 		AtOnce: 8, // more would saturate two CPUs
@@ -269,6 +270,7 @@ func RedlockHarness(tb testing.TB, group *servertest.RedisGroup) conformance.Har
 	h := conformance.Harness{
 		StrictLoad:    true,
 		StrictRoutine: true,
+		StrictRelease: true,
 		Records:       true,
 
 		AtOnce: 8,               // more would saturate two CPUs

@@ -43,6 +43,7 @@ func SentinelHarness(tb testing.TB, group *servertest.SentinelGroup) conformance
 	h := conformance.Harness{
 		StrictLoad:    true,
 		StrictRoutine: true,
+		StrictRelease: true,
 		Records:       true,
 
 		AtOnce: 8, // more would saturate two CPUs
@@ -133,6 +134,7 @@ func ClusterHarness(tb testing.TB, cluster *servertest.RedisCluster) conformance
 	h := conformance.Harness{
 		StrictLoad:    true,
 		StrictRoutine: true,
+		StrictRelease: true,
 		Records:       true,
 
 		AtOnce: 8, // more would saturate two CPUs

@@ -79,6 +79,9 @@ import (
 // if the server hangs. A request that was already sent may still take effect. A canceled Extend can
 // therefore lengthen a lease without the caller's knowledge, but never shorten it.
 //
+// A context also carries values with which a Client steers this module's backends, such as the deadlines
+// of waiting callers. A wrapper SHOULD keep them, by passing on the context or one derived from it.
+//
 // # Arguments
 //
 // A backend may keep the strings that it is passed. A Client passes its own copies, and so must a direct
@@ -158,7 +161,9 @@ type Locker interface {
 	// drivers may retry on their own; 15 seconds is recommended. Later it may return ErrLost. A
 	// backend that does not record released IDs returns nil if an attempt by it or its driver had
 	// an unknown outcome and it then finds the grant gone before Start + TTL, when the lease cannot
-	// have expired yet.
+	// have expired yet. That is for an attempt that may have freed the lock. If the backend can tell
+	// that the grant had ended before the first attempt, as when the server had already closed its
+	// session, Release SHOULD return ErrLost. Otherwise the caller never learns of the loss.
 	//
 	// Release(Lease{Key, ID}), with no Token or State, is a withdrawal. It MUST undo a queued
 	// request, a request still in flight, and a grant whose reply was lost. It returns nil even if
@@ -235,7 +240,9 @@ type Lease struct {
 	// Start is the time from which TTL is counted; see "Start before send" in [Locker]. It has a
 	// monotonic clock reading.
 	Start time.Time
-	// State is private to the backend. It is nil in a withdrawal.
+	// State belongs to the backend that returned the lease, and callers and wrappers pass it back
+	// unchanged. It is nil in a withdrawal. In the lease that Transfer takes over, it may also be nil or
+	// another's value: the locker command sets one to mark a revocation for this module's backends.
 	State any
 }
 

@@ -39,48 +39,61 @@
 //
 // The writes, each with its condition and the checks that test it:
 //
-//   - A grant needs a key on which no unexpired lease excludes the request, and a request without a
-//     tombstone. It stores a token above the previous one. Checks: exclusive, readers-exclusion,
-//     tokens-increase.
+//   - A grant needs a key on which no unexpired lease excludes the request, and a request that has
+//     neither a tombstone nor an expired lease. It stores a token above the previous one. Checks:
+//     exclusive, readers-exclusion, TestExpiredReaderIsNotRenewedBesideAnother,
+//     TestWithdrawalLeavesATombstone, TestExpiredLeaseIsNotRevived, TestTokenExceedsTheLast.
 //   - A renewal needs an unexpired lease with the request's ID, and never shortens it. Checks:
-//     late-extend, no-resurrection.
-//   - A release frees only a lease with the request's ID, and leaves a tombstone. Checks: late-release,
-//     release-is-idempotent.
+//     TestOnlyTheHolderRenewsAndReleases, TestExpiredLeaseIsNotRevived,
+//     TestExpiredReaderIsNotRenewedBesideAnother, TestSetWithoutItsGroup,
+//     TestLateRenewalDoesNotShortenALease.
+//   - A release frees only a lease with the request's ID, and leaves a tombstone. Checks:
+//     readers-release, TestOnlyTheHolderRenewsAndReleases, TestReleaseLeavesATombstone.
 //   - A withdrawal is a release that also leaves the queue. Its tombstone stops a late copy of the
 //     request for two minutes. A server that is out of memory may store none, and a copy can then lock
-//     the key for one TTL. Checks: late-acquire, withdrawn-while-waiting.
+//     the key for one TTL. Checks: TestWithdrawalLeavesTheQueue, TestWithdrawalLeavesATombstone.
 //   - A transfer needs the holder's ID and token. It replaces the ID, so the key is never free, and
 //     leaves the former holder a tombstone. One that revokes the lock never shortens the lease. Checks:
-//     transfer, transfer-once, transfer-late-acquire.
-//   - Break needs the holder's ID or token, and leaves it a tombstone. Checks: break.
-//   - Forget and the clean-up set the state's expiry only if the key is free. Checks: TestForget,
-//     TestAbandonedLocksAreReclaimed.
+//     transfer-once, transfer, TestTransferNeedsALeaseAndLeavesATombstone,
+//     TestRevocationDoesNotShortenTheLease.
+//   - Break needs the holder's ID or token, and leaves it a tombstone. Checks:
+//     TestBreakNeedsTheTokenAndLeavesATombstone.
+//   - Forget and the clean-up set the state's expiry only if the key is free. The clean-up deletes a
+//     set of readers only if they no longer hold the key. Checks: TestCleanUpSparesAHeldKey.
 //   - A claim of a job's record only raises its fence. A write needs the fence's token, and a sequence
-//     number that is not lower. A deletion is not fenced. Checks: record-fence, record-atomic,
-//     record-late-call.
+//     number that is not lower. A deletion is not fenced. Checks: record-fence.
 //
 // [Redlock] assumes independent servers that evict no keys, clocks that do not jump forward and that
 // differ by less than the quarantine, and that [RedlockOptions.Durable] is set only if every write is
 // synced.
 //
 // A grant or a renewal needs a majority. Any two majorities share a server, so two leases cannot be
-// valid at once. Each server releases, withdraws, breaks and forgets as above. Its other writes are:
+// valid at once. Checks: TestRedlockMinorityNeitherGrantsNorRenews.
+//
+// Each server releases, withdraws, breaks and forgets as above. Its other writes are:
 //
 //   - A mark records since when the server has lost no data. Until [RedlockOptions.Quarantine] has
-//     passed since then, which outlasts every TTL, the server abstains. Checks: restart-without-data,
-//     TestRedlockQuarantineCountsFromTheStart.
-//   - A vote needs a key that no other request holds there. Its token exceeds the server's last, and
-//     the time at which the quarantine ended. Checks: exclusive, majority-down.
+//     passed since then, which outlasts every TTL, the server abstains. Checks:
+//     TestServerWithoutDataAbstains, TestRedlockRestart, TestRedlockPromotedReplica,
+//     TestRedlockQuarantineCountsFromTheStart, TestRedlockTTLWithinTheQuarantine.
+//   - A vote needs a key that no other request holds there, and a request that is neither late nor
+//     over. Its token exceeds the server's last, and the time at which the quarantine ended. A key's
+//     state outlasts its token by at least 15 s, so once it has expired, the time 15 s ago stands in
+//     for the last token. Checks: TestVoteMeetsAnOrdinaryLock, TestWithdrawalLeavesATombstone,
+//     TestReleasedVoteIsNotRestored, TestExpiredLeaseIsNotRevived, TestLateVoteRequestIsRefused,
+//     TestTokenExceedsTheLast, TestVoteExceedsTheEndOfTheQuarantine, TestOldProposalForAForgottenLock.
 //   - A raise stores the grant's token with a vote that the request still has. A majority must have
-//     that token, so the next grant's exceeds it. Checks: tokens-increase,
-//     TestRedlockTokensAreWrittenBack.
-//   - A renewal needs the request's unexpired vote. Checks: late-extend, no-resurrection.
+//     that token, so the next grant's exceeds it. Checks: TestRaiseNeedsTheVote,
+//     TestRedlockTokensAreWrittenBack, TestGrantNeedsAMajorityWithItsToken.
+//   - A renewal needs the request's unexpired vote. Checks: TestOnlyTheHolderRenewsAndReleases,
+//     TestExpiredLeaseIsNotRevived.
 //   - A yield returns the vote of a failed attempt, unless a later attempt has taken it over. Checks:
-//     TestRedlockModelLateYield.
-//   - A repair copies a lease that a majority has renewed to a server that replied without it, and ends
-//     no later than their votes. The server refuses it if it is late, if the request has been released
-//     or broken there, if the key is held, or during a quarantine. It never lowers the token. Checks:
-//     TestRedlockRepairs, TestLateRepair.
+//     TestYieldReturnsOnlyItsOwnVote, TestLateYieldOfAnExtendedVote.
+//   - A repair copies a lease that a majority has granted or renewed to a server that replied without
+//     it, and ends no later than their votes. The server refuses it if it is late, if the request has
+//     been released or broken there, if the key is held, or during a quarantine. It never lowers the
+//     token. Checks: TestRepairNeedsAMajority, TestRepairEndsNoLaterThanTheVotes, TestLateRepair,
+//     TestRepairConditions, TestReleasedVoteIsNotRestored, TestServerWithoutDataAbstains.
 //
 // [Redis reference]: https://github.com/locker/locker/blob/main/docs/redis.md
 package redisbackend

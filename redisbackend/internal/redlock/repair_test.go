@@ -1,0 +1,80 @@
+package redlock
+
+import (
+	"errors"
+	"log/slog"
+	"testing"
+	"time"
+
+	"github.com/redis/go-redis/v9"
+
+	"github.com/locker/locker"
+	"github.com/locker/locker/internal/backend"
+	"github.com/locker/locker/internal/servertest"
+	"github.com/locker/locker/redisbackend/internal/script"
+	"github.com/locker/locker/redisbackend/internal/transport"
+)
+
+// claimWithoutVotes returns a claim of the key "k" on three servers that are not quarantined for it.
+func claimWithoutVotes(t *testing.T) *Claim {
+	t.Helper()
+	var configs []transport.Config
+	for _, m := range servertest.RedisServers(t, 3).Members {
+		configs = append(configs, transport.Config{Redis: redis.Options{Addr: m.Addr}})
+	}
+	store, err := script.NewStore("", time.Minute)
+	servertest.Must(t, err)
+	gate := backend.NewGate()
+	g, err := New(gate, configs, Options{Store: store, Quarantine: time.Hour, Logger: slog.New(slog.DiscardHandler)})
+	servertest.Must(t, err)
+	t.Cleanup(func() {
+		gate.Close()
+		g.Close()
+		gate.Wait()
+	})
+	return &Claim{group: g, vote: script.Vote{Request: locker.Request{Key: "k", ID: "A", TTL: time.Minute}}}
+}
+
+// call returns one server's reply. It follows the repairs that have been posted there.
+func call(t *testing.T, s *server, c script.Call) *reply {
+	t.Helper()
+	results := make(chan transport.Result, 1)
+	s.Submit(t.Context(), c, func(r transport.Result) { results <- r })
+	r := servertest.Receive(t, results)
+	servertest.Must(t, r.Err)
+	return &reply{Result: r, from: s}
+}
+
+func TestRepairEndsNoLaterThanTheVotes(t *testing.T) {
+	t.Parallel()
+	c := claimWithoutVotes(t)
+	s, inspect := c.group.servers[0], c.group.Store.Inspect("k")
+	missing := call(t, s, inspect)
+	const took = 100 * time.Millisecond // from the start of the renewal to this server's reply
+	c.repair(c.vote, 1, time.Now().Add(-took), []*reply{missing})
+	var held *reply
+	servertest.Eventually(t, "the server has the lease", func() bool {
+		held = call(t, s, inspect)
+		return held.Status == script.Held
+	})
+	if ends, latest := held.Now.Add(held.Remaining), missing.Now.Add(c.vote.TTL-took); ends > latest {
+		t.Errorf("the copy can outlast the votes by %d µs", ends-latest)
+	}
+}
+
+func TestRepairNeedsAMajority(t *testing.T) {
+	t.Parallel()
+	c := claimWithoutVotes(t)
+	store := c.group.Store
+	for _, s := range c.group.servers {
+		call(t, s, store.Repair(c.vote, 1, 0)) // it is late, but loads the script, so that none is overtaken
+	}
+	if _, err := c.Extend(t.Context(), script.Lease(c.vote.Request, 1, time.Now())); !errors.Is(err, locker.ErrLost) {
+		t.Fatalf("Extend returned %v, want ErrLost", err)
+	}
+	for _, s := range c.group.servers {
+		if call(t, s, store.Inspect("k")).Status == script.Held {
+			t.Errorf("the lost lease was copied to server %d", s.index)
+		}
+	}
+}

@@ -42,32 +42,35 @@
 // The writes, each with its condition and the checks that test it:
 //
 //   - A join creates the entry unless it exists. It is a transaction of its own, so Raft gives it a
-//     unique revision. A waiter's entry is rewritten at its grant only if it still exists. Checks:
-//     exclusive, readers-exclusion, tokens-increase, waited-grant.
+//     unique revision. A waiter's entry is rewritten at its grant only if it still exists, and no older
+//     one excludes it. Checks: exclusive, readers-exclusion, waited-grant,
+//     TestRepeatedJoinKeepsItsRevision, TestConcurrentJoinsHaveTheirOwnRevisions,
+//     TestWriterWithoutEntryIsNotGranted, TestReaderWithoutEntryIsNotGranted.
 //   - A keepalive has no condition, and a deposed leader can acknowledge it. So a renewal counts only
 //     if a request through a majority finds the entry in the same Raft term, and the keepalive took at
-//     most 10 s. Checks: no-resurrection, leader-isolated, TestKeepaliveFromOldTermDoesNotCount.
-//   - A release deletes the entry only if it has the same revision and lease. Checks: late-release,
-//     TestDelayedCopyOfRelease.
+//     most 10 s. Checks: TestKeepaliveMustBeConfirmed, TestRenewalFindsItsEntryThroughAMajority,
+//     TestExtendBatch.
+//   - A release deletes the entry only if it has the same revision and lease. Checks:
+//     TestDelayedCopyOfRelease, TestFormerHolderNeitherFreesNorRegainsTheKey.
 //   - A released request's lease is reused only if its join was sent once, so that no copy can be in
 //     flight. Otherwise it is revoked. The next grant counts its TTL from the lease's own grant or last
-//     confirmed renewal, and renews it unless that was at most 200 ms ago. Checks:
-//     acquire-is-idempotent, TestUncontendedLockTakesTwoRequestsAndReusesItsKey.
+//     confirmed renewal, and renews it unless that was at most 200 ms ago. Checks: TestJoinReplyLost,
+//     TestReusedLeaseCountsFromItsLastRenewal.
 //   - A withdrawal revokes the request's lease, so a late copy cannot create an entry. Checks:
-//     late-acquire, TestDelayedGrantAndJoinAfterWithdrawal.
+//     TestDelayedGrantAndJoinAfterWithdrawal, TestLateMoveOfAnEarlierTransfer.
 //   - A transfer moves the entry to a new lease if it has the revision and lease that were read. It
-//     keeps the revision, so the key is never free. The former lease is never reused. Checks: transfer,
-//     transfer-once, transfer-faults.
+//     keeps the revision, so the key is never free. The former holder never reuses its lease. As a
+//     second line of defense, an ordinary transfer also revokes that lease. Checks: transfer-once,
+//     TestWriteNeedsTheEntryThatWasRead, TestFormerHolderNeitherFreesNorRegainsTheKey,
+//     TestTransferRevokesTheFormerLease.
 //   - A transfer that revokes the lock, as locker break --safe does, gives the new lease the holder's
 //     whole TTL, because a keepalive in flight can still renew the former one. It gives up the surplus
-//     only once that lease has run out, or after the 10 s beyond which no renewal counts. See
-//     revocation.go, and Confirm in internal/lease. No check delays such a keepalive. Checks:
-//     TestCloseAfterUnconfirmedTransferKeepsTheKey.
+//     only once that lease has run out, or after the 10 s beyond which no renewal counts. revocation.go
+//     has a timeline. Checks: TestRevocationTakesTheWholeTTL, TestRevocationKeepsItsSurplus.
 //   - Break deletes the entry with the given token, under the same condition as a release. Checks:
-//     break.
+//     break, TestWriteNeedsTheEntryThatWasRead.
 //   - A claim of a job's record only raises its fence. A write needs the fence's token, and a sequence
-//     number that is not lower. A deletion is not fenced. Checks: record-fence, record-atomic,
-//     record-late-call.
+//     number that is not lower. A deletion is not fenced. Checks: record-fence.
 //
 // [etcd reference]: https://github.com/locker/locker/blob/main/docs/etcd.md
 package etcdbackend

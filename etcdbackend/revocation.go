@@ -15,6 +15,25 @@ import (
 // that it has left. A keepalive does not go through Raft, so one that was sent before the move can renew
 // the former lease after any reading of it, and the holder may count it. The surplus is given back
 // once the former lease has run out, or the holder would no longer count such a keepalive.
+//
+// With a TTL of 60 s, of which 20 s are left:
+//
+//	time   holder                            revocation
+//	 0 s   sends a keepalive, and a read
+//	       that finds its entry
+//	 1 s                                     moves the entry to a new lease, which ends at 61 s
+//	 2 s                                     reads that the former lease has 18 s left
+//	 9 s   the keepalive arrives, and counts:
+//	       the lock is valid until 60 s
+//	11 s                                     reads again, and can trust the result
+//
+// Trusting the reading at 2 s would free the key at about 20 s. A renewal counts only if its read
+// preceded the move, and its keepalive took at most 10 s. So a reading from 11 s on includes every
+// keepalive that counts, and the entry can move to a lease that just outlasts it.
+//
+// If the former lease disappears instead, the key is freed only if the latest reading found that lease
+// in its last second, and that second has passed. Otherwise the holder has revoked it, and may still be
+// stopping its work, so the new lease runs its course.
 
 // formerLeasePoll is how often a revocation reads the holder's former lease.
 const formerLeasePoll = 250 * time.Millisecond

@@ -264,7 +264,9 @@ func (b *Backend) read(a attempt) (token int64, granted bool, start clock.Readin
 	token, granted, err = scanAttempt(ctx, a.reply)
 	abortIfForeign(a.reservation, err)
 	if a.previous != nil {
-		// If that release failed, the session holds the key twice until it has been repeated.
+		// If that release failed, the session holds the key twice until it has been repeated. That
+		// admits no second holder, but the key would have two tokens' markers, and would stay locked
+		// after the new lease's Release had returned.
 		select {
 		case <-a.previous.ended:
 		case <-a.reservation.Done():

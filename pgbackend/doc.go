@@ -27,31 +27,41 @@
 // that is not set back, and at most 62,500 grants a second.
 //
 // The server never grants conflicting advisory locks to two sessions. A session's idle timeout covers
-// the TTL of each of its locks, so the holder's deadline comes before the expiry.
+// the TTL of each of its locks, so the holder's deadline comes before the expiry. Checks:
+// TestMixedTTLsOnOneSession.
 //
 // The writes, each with its condition and the checks that test it:
 //
-//   - A grant takes the advisory lock. The server would grant it twice to one session, so the backend
-//     sends no attempt on a session that has a conflicting grant of the key. Checks: exclusive,
-//     exclusive-same-client, readers-exclusion.
+//   - A grant takes the advisory lock. The server would grant it twice to one session, so a backend
+//     sends no attempt on a shared session while another grant of that backend may hold the key, unless
+//     both are readers or that grant's release has been sent. Checks: exclusive,
+//     TestNoAttemptBesideAConflictingGrant, TestOneAttemptAtATimeForAKey.
+//   - An attempt that follows such a release prefers its session. If the release fails, the session
+//     holds the key twice, so the grant waits until the release has been repeated. That is a second
+//     line of defense: the server counts both holds, and each release frees only its own. Checks:
+//     TestGrantWaitsForTheReleaseBeforeIt.
 //   - A token is issued while the lock is held, from a sequence that all sessions share. Without the
-//     sequence it is a transaction ID, which is flushed first. Checks: tokens-increase.
-//   - A renewal restarts the session's idle timeout. It counts only if the lease is valid both before
-//     and afterwards. Checks: no-resurrection, shared-timer.
+//     sequence it is a transaction ID, which is flushed first. Checks: TestNoTokenWithoutTheLock,
+//     TestInvalidSequence, TestSequenceIsCreatedDuringAWait, TestTokensSurviveUnwrittenLog.
+//   - A renewal restarts the session's idle timeout. It counts only if the lease is valid afterwards.
+//     As a second line of defense, it is sent only if the lease is valid before. Checks:
+//     heartbeat-holds, TestExpiredLeaseSendsNoHeartbeat, TestLateHeartbeatReply.
 //   - A release, a withdrawal or an expiry unlocks the key only if the session has the token's marker,
-//     so a repeat cannot free a later grant. Checks: release-is-idempotent, late-release,
-//     ambiguous-acquire.
+//     so a repeat cannot free a later grant. Checks: TestRepeatedReleaseSparesTheNextGrant.
 //   - Break asks the holder to release, and then ends its session if that still holds the token.
-//     Checks: break, TestBreakRacesWithNextGrant.
+//     Checks: readers-break, TestBreakAndOtherLocks, TestBreakRacesWithNextGrant.
 //   - A jump skips the tokens that a crash may have lost, because a grant does not wait for the disk. A
 //     session that finds no other issuing tokens first moves the sequence to the clock in microseconds,
-//     and by at least 1,000 tokens. One that is ahead of the clock moves by 100,000, so a crash must
-//     lose fewer. Checks: token-survives-crash, TestTokensSurviveUnwrittenLog.
+//     and by at least 1,000 tokens, and flushes that. A sequence that is ahead of the clock moves by
+//     100,000 tokens, so a crash must lose fewer. Checks: TestJumpWithoutTheClock,
+//     TestNoJumpBesideAnotherSession, TestJump.
 //   - A catch-up moves the sequence up to the clock after a restore. Each new session tries it, one at
-//     a time. Checks: TestRollingRestartAfterRestore, TestTokenOrderWhileClientsStart.
+//     a time. It must not undo the tokens that others issue meanwhile, so it sets the sequence only if
+//     that is a second behind the clock, or not above a token that the backend has seen. It narrows a
+//     smaller gap by issuing tokens. Checks: TestRollingRestartAfterRestore, TestCatchUp,
+//     TestOneCatchUpAtATime.
 //   - A claim of a job's record only raises its fence. A write needs the fence's token, and a sequence
-//     number that is not lower. A deletion is not fenced. Checks: record-fence, record-atomic,
-//     record-late-call.
+//     number that is not lower. A deletion is not fenced. Checks: record-fence.
 //
 // While the server refuses new logins, a spare session is revived and grants locks again. That proves
 // nothing about the primary, so the backend keeps trying to log in, and ends the session if it reaches

@@ -26,20 +26,22 @@
 //
 // The backend follows the protocol of [casbackend]. Only the API servers' clocks decide expiry. They
 // report whole seconds, so a Lease counts as held for one second plus ClockSkew after its TTL, which is
-// past the holder's deadline. Checks: storetest/coarse-clock.
+// past the holder's deadline. Checks: storetest/coarse-clock, TestClockSkewDelaysExpiry.
 //
-// The writes, each with its condition and the checks that test it:
+// Package casbackend decides what to write, and has the checks for that. A create grants nothing. A
+// grant needs a released or expired lease, and its token exceeds the last and is at least the server's
+// time. A delete needs a free key whose token that time has passed.
 //
-//   - A create needs a missing Lease, and grants nothing. Checks: storetest/compare.
-//   - A grant updates a released or expired Lease with the resourceVersion that it has read. Its token
-//     exceeds the Lease's, and is at least the server's time. Checks: exclusive, tokens-increase,
-//     storetest/atomic.
-//   - A renewal, a release, a transfer and Break update it with a resourceVersion that they know to be
-//     the holder's. Checks: late-extend, late-release, transfer-once, break.
-//   - A withdrawal updates it with the one that it has read, so that a grant in flight fails. Checks:
-//     late-acquire.
-//   - A delete needs the UID and resourceVersion of a free Lease whose token the server's time has
-//     passed. Checks: storetest/prune, storetest/versions-after-delete.
+// The writes, each with its condition on the server and the checks that test it:
+//
+//   - A create needs a missing Lease. Checks: storetest/compare.
+//   - An update needs the Lease's UID and resourceVersion. Without the UID, it would create a deleted
+//     Lease again. A grant and a withdrawal name those that they have read. A renewal, a release, a
+//     transfer and Break name those that they know to be the holder's. Checks: storetest/compare,
+//     storetest/prune.
+//   - A delete needs the Lease's resourceVersion. It also needs its UID, which is a second line of
+//     defense: a resourceVersion repeats only if the cluster loses data. Checks: storetest/prune,
+//     TestDeleteNamesTheUID.
 //
 // [Kubernetes]: https://github.com/locker/locker/blob/main/docs/kubernetes.md
 package kubebackend

@@ -32,20 +32,19 @@
 //
 // The backend follows the protocol of [casbackend]. A nonce in each body keeps ETags from repeating.
 // The server reports whole seconds, so a lock counts as held for one second plus ClockSkew after its
-// TTL, which is past the holder's deadline. Checks: storetest/versions, storetest/coarse-clock.
+// TTL, which is past the holder's deadline. Checks: storetest/versions, TestOnlyServerClockEndsLease.
 //
-// The writes, each with its condition and the checks that test it:
+// Package casbackend decides what to write, and has the checks for that. A create grants nothing. A
+// grant needs a released or expired lease, and its token exceeds the last and is at least the server's
+// time. A delete needs a free key whose token that time has passed.
 //
-//   - A create needs a missing object, by If-None-Match, and grants nothing. Checks: storetest/compare.
-//   - A grant replaces a released or expired object with If-Match on the ETag that it has read. Its
-//     token exceeds the object's, and is at least the server's time. Checks: exclusive,
-//     tokens-increase, storetest/atomic.
-//   - A renewal, a release, a transfer and Break use an ETag that they know to be the holder's. Checks:
-//     late-extend, late-release, transfer-once, break.
-//   - A withdrawal uses the one that it has read, so that a grant in flight fails. Checks:
-//     late-acquire.
-//   - A delete needs the ETag of a free object whose token the server's time has passed. Checks:
-//     storetest/prune, TestCleanup.
+// The writes, each with its condition on the server and the checks that test it:
+//
+//   - A create needs a missing object, by If-None-Match. Checks: storetest/compare.
+//   - A replacement needs the object's ETag, by If-Match. A grant and a withdrawal name the one that
+//     they have read. A renewal, a release, a transfer and Break name one that they know to be the
+//     holder's. Checks: storetest/compare.
+//   - A delete needs the object's ETag, by If-Match. Checks: storetest/prune.
 //
 // [The guide]: https://github.com/locker/locker/blob/main/docs/s3.md
 package s3backend

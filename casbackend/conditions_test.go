@@ -90,7 +90,7 @@ func TestWriteNeedsTheVersionThatWasRead(t *testing.T) {
 				var next locker.Lease
 				store.meanwhile = func() { next = f.takeOver() }
 				err := c.call(f, lease)
-				f.wantHolder("k", next.ID, next.TTL-time.Since(next.Start))
+				f.wantHolder(next.ID, next.TTL-time.Since(next.Start))
 				f.want(err, c.want)
 			})
 		})
@@ -104,7 +104,7 @@ func TestFormerHolderCannotWrite(t *testing.T) {
 		next := f.takeOver()
 		f.want(errOf(f.b.Extend(f.Context(), lease)), locker.ErrLost)
 		f.want(f.b.Release(f.Context(), lease), locker.ErrLost)
-		f.wantHolder("k", next.ID, next.TTL)
+		f.wantHolder(next.ID, next.TTL)
 	})
 }
 
@@ -116,7 +116,7 @@ func TestRepeatedRequestKeepsOnlyAnUnexpiredLease(t *testing.T) {
 		time.Sleep(time.Minute)
 		repeated, err := f.b.Acquire(f.Context(), req)
 		f.want(err, nil)
-		f.wantHolder("k", req.ID, req.TTL)
+		f.wantHolder(req.ID, req.TTL)
 		time.Sleep(req.TTL)
 		afterExpiry, err := f.b.Acquire(f.Context(), req)
 		f.want(err, nil)
@@ -145,7 +145,7 @@ func TestRevocationDoesNotShortenTheLease(t *testing.T) {
 		to.TTL = time.Second
 		time.Sleep(time.Minute)
 		f.want(errOf(f.b.Transfer(f.Context(), from, to)), nil)
-		f.wantHolder("k", to.ID, from.TTL-time.Minute)
+		f.wantHolder(to.ID, from.TTL-time.Minute)
 	})
 }
 
@@ -193,7 +193,7 @@ func TestCleanUpSparesARetakenKey(t *testing.T) {
 		time.Sleep(time.Hour)
 		var next locker.Lease
 		f.open(retakenAfterScan{objectStore{Store: f.store, mem: f.store}, func() { next = f.takeOver() }})
-		f.wantHolder("k", next.ID, next.TTL)
+		f.wantHolder(next.ID, next.TTL)
 	})
 }
 

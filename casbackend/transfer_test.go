@@ -21,9 +21,9 @@ func (f fixture) strandTransfer(from locker.Lease) (to locker.Request, late putF
 	return to, late
 }
 
-func (f fixture) wantHolder(key, id string, remaining time.Duration) {
+func (f fixture) wantHolder(id string, remaining time.Duration) {
 	f.Helper()
-	held, err := f.rival.Inspect(f.Context(), key)
+	held, err := f.rival.Inspect(f.Context(), "k")
 	if err != nil || held.ID != id || held.Remaining != remaining {
 		f.Fatalf("got %+v, %v; want %s for %v", held, err, id, remaining)
 	}
@@ -42,10 +42,10 @@ func TestWithdrawalStopsATransferAndKeepsTheSender(t *testing.T) {
 		f.want(f.b.Release(f.Context(), withdrawal), nil)
 		_, err := late()
 		f.want(err, ErrConflict)
-		f.wantHolder("k", from.ID, from.TTL-time.Since(from.Start))
+		f.wantHolder(from.ID, from.TTL-time.Since(from.Start))
 		_, err = f.rival.Extend(f.Context(), from)
 		f.want(err, nil)
-		f.wantHolder("k", from.ID, from.TTL)
+		f.wantHolder(from.ID, from.TTL)
 	})
 }
 
@@ -58,7 +58,7 @@ func TestRepeatedTransferShortensOnlyALeaseThatNobodyHas(t *testing.T) {
 		for _, to.TTL = range []time.Duration{time.Minute, time.Second} {
 			_, err = f.b.Transfer(f.Context(), from, to)
 			f.want(err, nil)
-			f.wantHolder("k", to.ID, time.Minute)
+			f.wantHolder(to.ID, time.Minute)
 		}
 	})
 }

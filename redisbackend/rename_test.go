@@ -97,6 +97,20 @@ func TestHookThatRenamesKeys(t *testing.T) {
 	}
 }
 
+// The manual tells the users of such a client to keep the default prefix.
+func TestClusterClientHookRenamesNothing(t *testing.T) {
+	servertest.Long(t)
+	t.Parallel()
+	node := loneCluster(t, 1, servertest.RedisOptions{})
+	client := redis.NewClusterClient(&redis.ClusterOptions{Addrs: []string{node.Addr}})
+	client.AddHook(hook(addPrefix))
+	acquire(t, onClient(t, client), try("k"))
+	other := open(t, "redis+cluster://"+node.Addr)
+	if _, err := other.Acquire(t.Context(), try("k")); !errors.Is(err, locker.ErrHeld) {
+		t.Errorf("with the default prefix: got %v, want ErrHeld", err)
+	}
+}
+
 // renamingConn renames keys as a proxy would, for the reserve too.
 type renamingConn struct{ net.Conn }
 

@@ -70,6 +70,16 @@ var impliedModes = map[setting]string{
 	{"ssl", `{"rejectunauthorized":false}`}: "REQUIRED",
 }
 
+// impliesMode reports whether impliedModes has a parameter, with any value.
+func impliesMode(name string) bool {
+	for known := range impliedModes {
+		if known.name == name {
+			return true
+		}
+	}
+	return false
+}
+
 // redundant lists the settings that ask for what the driver does anyway. Other values are refused.
 var redundant = []setting{
 	{"strict", "false"},
@@ -87,6 +97,10 @@ func translate(query url.Values) (url.Values, error) {
 		own, values := translateParam(query, name)
 		if len(values) == 0 {
 			continue
+		}
+		if impliesMode(own) { // just removing it could turn TLS off
+			return nil, fmt.Errorf("URL parameter %s has an unsupported value: replace the parameter with ssl-mode, "+
+				"which is DISABLED by default", urlparam.Quote(query, name))
 		}
 		if translated.Has(own) && !slices.Equal(translated[own], values) {
 			return nil, fmt.Errorf("URL parameters %s and %s both set %s: keep only one", origins[own], name, own)

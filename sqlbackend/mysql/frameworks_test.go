@@ -53,6 +53,14 @@ func TestFrameworkCertificates(t *testing.T) {
 	}
 }
 
+func TestUnknownTLSValueNamesReplacement(t *testing.T) {
+	for _, query := range []string{"ssl=Amazon+RDS", "ssl={}", "ssl_disabled=False", "sslaccept=strcit"} {
+		if _, err := dsnFor(query); err == nil || !strings.Contains(err.Error(), "with ssl-mode") {
+			t.Errorf("%s: got %v, want the advice to use ssl-mode", query, err)
+		}
+	}
+}
+
 func TestRefusedFrameworkParameters(t *testing.T) {
 	for query := range strings.FieldsSeq(`
 		conect_timeout=5 socketpath=/secret timeout=5000 connect_timeout=secret connect_timeout=-1

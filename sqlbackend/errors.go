@@ -37,6 +37,20 @@ var mysqlKinds = map[string]sqlerr.Kind{
 	"1836": sqlerr.ReadOnly, // ER_READ_ONLY_MODE
 	"1874": sqlerr.ReadOnly, // ER_INNODB_READ_ONLY
 	"3032": sqlerr.ReadOnly, // ER_SERVER_OFFLINE_MODE
+	"3989": sqlerr.ReadOnly, // ER_SCHEMA_READ_ONLY
+	"6400": sqlerr.ReadOnly, // ER_SERVER_OFFLINE_MODE_REASON
+	"6401": sqlerr.ReadOnly, // ER_SERVER_OFFLINE_MODE_USER
+
+	// A member of Group Replication refuses to start a statement while its role changes. A new connection
+	// may reach another member.
+	"3781": sqlerr.ReadOnly, // ER_GR_HOLD_WAIT_TIMEOUT
+	"3782": sqlerr.ReadOnly, // ER_GR_HOLD_KILLED
+	"3783": sqlerr.ReadOnly, // ER_GR_HOLD_MEMBER_STATUS_ERROR
+	"3796": sqlerr.ReadOnly, // ER_GRP_TRX_CONSISTENCY_NOT_ALLOWED
+	"3797": sqlerr.ReadOnly, // ER_GRP_TRX_CONSISTENCY_BEFORE
+	"3798": sqlerr.ReadOnly, // ER_GRP_TRX_CONSISTENCY_AFTER_ON_TRX_BEGIN
+	"3799": sqlerr.ReadOnly, // ER_GRP_TRX_CONSISTENCY_BEGIN_NOT_ALLOWED
+	"4094": sqlerr.ReadOnly, // ER_OPERATION_NOT_ALLOWED_WHILE_PRIMARY_CHANGE_IS_RUNNING
 
 	"1021": sqlerr.Interrupted, // ER_DISK_FULL
 	"1037": sqlerr.Interrupted, // ER_OUTOFMEMORY
@@ -56,6 +70,8 @@ var mysqlKinds = map[string]sqlerr.Kind{
 	"1927": sqlerr.Disconnected, // ER_CONNECTION_KILLED
 	"3169": sqlerr.Disconnected, // ER_SESSION_WAS_KILLED
 	"4031": sqlerr.Disconnected, // ER_CLIENT_INTERACTION_TIMEOUT
+	"4081": sqlerr.Disconnected, // ER_DA_GLOBAL_CONN_LIMIT
+	"4082": sqlerr.Disconnected, // ER_DA_CONN_LIMIT
 
 	// MySQL Router and ProxySQL pass on these client errors while they have no primary.
 	"2002": sqlerr.Disconnected, // CR_CONNECTION_ERROR
@@ -74,6 +90,7 @@ var mysqlKinds = map[string]sqlerr.Kind{
 
 	"1146": sqlerr.MissingTable, // ER_NO_SUCH_TABLE
 	"1142": sqlerr.Denied,       // ER_TABLEACCESS_DENIED_ERROR
+	"1143": sqlerr.Denied,       // ER_COLUMNACCESS_DENIED_ERROR
 }
 
 // go-sql-driver/mysql's errors have no method for their number, and this package must not import a driver.

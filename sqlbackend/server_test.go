@@ -2,6 +2,7 @@ package sqlbackend_test
 
 import (
 	"errors"
+	"slices"
 	"strings"
 	"testing"
 
@@ -23,6 +24,7 @@ func TestMySQLSettings(t *testing.T) {
 		t.Run("DemotedPrimary", d.testDemotedPrimary)
 		t.Run("SessionState", d.testSessionState)
 		t.Run("Modes", d.testModes)
+		t.Run("ColumnPrivileges", d.testColumnPrivileges)
 		t.Run("Offline", d.testOffline)
 	})
 }
@@ -115,18 +117,34 @@ func (d database) testOffline(t *testing.T) {
 	d.exec(t, "CREATE USER offline")
 	d.exec(t, "GRANT ALL ON test.* TO offline")
 	b := open(t, strings.Replace(d.url, "root@", "offline@", 1), locker.Config{})
-	// These are the errors of a Galera node without a quorum, and of proxies without a primary.
-	for _, number := range []string{"1047", "2002", "2003", "2006", "2013", "9001"} {
+	galera := []string{"1047"}
+	proxies := []string{"2002", "2003", "2006", "2013", "9001"}
+	groupReplication := []string{"3781", "3782", "3783", "3796", "3797", "3798", "3799", "4094"}
+	offlineOrOutOfMemory := []string{"6400", "6401", "4081", "4082"}
+	for _, number := range slices.Concat(galera, proxies, groupReplication, offlineOrOutOfMemory) {
 		d.exec(t, "CREATE TRIGGER outage BEFORE INSERT ON locker_leases FOR EACH ROW SIGNAL SQLSTATE 'HY000' SET MYSQL_ERRNO = "+number)
 		_, err := b.Acquire(t.Context(), request("offline"))
 		wantOutage(t, err)
 		d.exec(t, "DROP TRIGGER outage")
 	}
 	if !d.isMariaDB(t) {
-		d.exec(t, "SET GLOBAL offline_mode = ON")
-		_, err := b.Acquire(t.Context(), request("offline"))
-		wantOutage(t, err)
+		for _, change := range []string{"ALTER SCHEMA test READ ONLY = 1", "SET GLOBAL offline_mode = ON"} {
+			d.exec(t, change)
+			_, err := b.Acquire(t.Context(), request("offline"))
+			wantOutage(t, err)
+		}
 	}
+}
+
+func (d database) testColumnPrivileges(t *testing.T) {
+	open(t, d.url, locker.Config{})
+	d.exec(t, "CREATE USER narrow")
+	d.exec(t, "CREATE SCHEMA narrow") // MariaDB lets everybody use the schema test
+	d.exec(t, "CREATE TABLE narrow.locker_leases LIKE locker_leases")
+	d.exec(t, "GRANT SELECT (lock_key) ON narrow.locker_leases TO narrow")
+	_, err := locker.Open(t.Context(), "mysql://narrow@"+d.server.Addr+"/narrow")
+	wantError(t, err, "Error 1143")
+	wantError(t, err, "GRANT SELECT, INSERT, UPDATE, DELETE")
 }
 
 func TestPostgresSettings(t *testing.T) {

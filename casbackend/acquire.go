@@ -167,7 +167,7 @@ func (a *acquisition) decide(ctx context.Context, lease *locker.Lease, e Entry) 
 		lease.Token = e.nextToken()
 	}
 	start := time.Now()
-	err := a.grant(ctx, lease, e.Version)
+	err := a.noteAbandoned(a.grant(ctx, lease, e.Version))
 	a.lostRace = errors.Is(err, ErrConflict)
 	wroteNothing := a.lostRace || errors.Is(err, locker.ErrRefused)
 	if !wroteNothing {

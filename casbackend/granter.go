@@ -22,7 +22,7 @@ type granter interface {
 	// It returns errors.ErrUnsupported if it sent nothing and Get should be used. It MUST do so if
 	// g.Finished returns true, and MUST call that only when a Bar would already cover the request.
 	//
-	// If ctx ends first, the error may be a *backend.Abandoned.
+	// If ctx ends first, the error may be a *backend.Abandoned. So may that of a granter's Put.
 	Grant(ctx context.Context, g backend.Grant) (seen Entry, _ Version, _ error)
 
 	// Bar makes sure that no earlier Grant with g.ID writes the key, unless it has already read it.
@@ -48,12 +48,7 @@ func (a *acquisition) grantInOneStep(ctx context.Context, lease *locker.Lease) e
 		if errors.Is(err, errors.ErrUnsupported) {
 			return errReadFirst
 		}
-		if abandoned, ok := errors.AsType[*backend.Abandoned](err); ok {
-			err = abandoned.Err
-			if !a.wrote { // the store knows nothing of an earlier write
-				a.abandoned.Put(g.ID, abandoned)
-			}
-		}
+		err = a.noteAbandoned(err)
 		outage.Note(ctx, start, err)
 		switch {
 		case err != nil:
@@ -81,6 +76,19 @@ func (a *acquisition) grantInOneStep(ctx context.Context, lease *locker.Lease) e
 		return errReadFirst
 	}
 	return err
+}
+
+// noteAbandoned remembers that the store will itself take back a grant that has ended with err, if err
+// says so. It returns the error for the caller.
+func (a *acquisition) noteAbandoned(err error) error {
+	abandoned, ok := errors.AsType[*backend.Abandoned](err)
+	if !ok {
+		return err
+	}
+	if !a.wrote { // the store knows nothing of an earlier write
+		a.abandoned.Put(a.req.ID, abandoned)
+	}
+	return abandoned.Err
 }
 
 // isUndone reports whether the store has itself withdrawn a request whose caller left.

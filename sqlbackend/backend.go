@@ -63,6 +63,9 @@ func New(ctx context.Context, db *sql.DB, dialect Dialect, opts Options) (*Backe
 	s.grantGroups = newGrouper(s.pool, reading, s.sendGrantGroup)
 	s.grantGroups.undo = s.undoGrants
 	s.releaseGroups = newGrouper(s.pool, writing, s.sendReleaseGroup)
+	s.readGroups = newGrouper(s.pool, reading, s.sendReadGroup)
+	s.insertGroups = newGrouper(s.pool, writing, s.sendInsertGroup)
+	s.insertGroups.undo = s.undoInserts
 	var b *Backend
 	if err != nil {
 		err = backend.Wrap(string(dialect), "open", "", err)
@@ -136,6 +139,8 @@ func (s *store) setUp(ctx context.Context) (settings, error) {
 	}
 	s.sql.trust = s.sql.trustFor(server, s.pool.owned)
 	s.sql.access = server.rowAccess()
+	s.sql.putAccess = server.putAccess()
+	s.sql.joinHint = server.joinHint()
 	s.sql = s.sql.expanded()
 	s.durability.atOpen = server.commitLevel()
 	s.pool.followsDefault.Store(server.followsDefault())

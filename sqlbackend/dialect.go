@@ -96,7 +96,7 @@ var mysqlSyntax = syntax{
 	raiseFloor: `INSERT INTO {table} ({columns}) SELECT {empty}, {empty}, {empty}, {empty}, ?, 0, 0 FROM DUAL WHERE {mayWrite}
 		ON DUPLICATE KEY UPDATE token = GREATEST(token, ?)`,
 	settings: `SHOW VARIABLES WHERE Variable_name IN ('in_transaction', 'innodb_flush_log_at_trx_commit',
-		'log_bin', 'sync_binlog', 'binlog_format', 'sql_log_bin', 'wsrep_on', 'version')`,
+		'log_bin', 'sync_binlog', 'binlog_format', 'sql_log_bin', 'wsrep_on', 'version', 'optimizer_switch')`,
 	activity:   "SHOW PROCESSLIST",
 	trustFor:   mysqlTrust,
 	durability: "innodb_flush_log_at_trx_commit=1 and sync_binlog=1",
@@ -108,7 +108,9 @@ const columns = "lock_key, version, request_id, holder, token, ttl_ns, written_u
 type statements struct {
 	syntax
 	trust
-	access       rowAccess
+	access       rowAccess // of renewals and the clean-up
+	putAccess    rowAccess
+	joinHint     string
 	schema, name string // of the table; the schema may be empty
 	table        string // both, quoted
 
@@ -164,10 +166,8 @@ func (s statements) expanded() statements {
 	s.insert = s.expand(s.insert)
 	s.raiseFloor = s.expand(s.raiseFloor)
 
-	// The constant row supplies the time when the table has neither the key nor a floor.
-	s.get = s.expand(`SELECT {entry} FROM {table} WHERE lock_key IN ({text}, {empty})
-		UNION ALL SELECT {empty}, {empty}, {empty}, {empty}, 0, 0, 0, {now}, {state} LIMIT 3`)
-	s.update = s.expand(s.access.update(
+	s.get = s.getAll(1)
+	s.update = s.expand(s.putAccess.update(
 		"version = ?, request_id = {text}, holder = {text}, token = ?, ttl_ns = ?, written_us = {now}",
 		"lock_key = ? AND version = ?"))
 	s.list = s.expand(`SELECT {entry} FROM {table} WHERE lock_key > {text} AND ttl_ns > 0 ORDER BY lock_key LIMIT ?`)
@@ -183,6 +183,13 @@ func (s statements) expanded() statements {
 }
 
 func placeholders(n int) string { return "(?" + strings.Repeat(", ?", n-1) + ")" }
+
+// getAll takes n keys, and also reads the floor's row. The constant row supplies the time when the table
+// has neither a key nor a floor.
+func (s *statements) getAll(n int) string {
+	return s.expand(`SELECT {entry} FROM {table} WHERE lock_key IN (` + strings.Repeat("{text}, ", n) + `{empty})
+		UNION ALL SELECT {empty}, {empty}, {empty}, {empty}, 0, 0, 0, {now}, {state} LIMIT ` + strconv.Itoa(n+2))
+}
 
 // read takes n keys.
 func (s *statements) read(n int) string {
@@ -209,6 +216,7 @@ func (s *statements) expand(template string) string {
 		"{empty}", s.empty,
 		"{text}", optional,
 		"{byKey}", s.byKey,
+		"{joinHint}", s.joinHint,
 		"{limit}", s.limit,
 		"{state}", s.state,
 		"{mayWrite}", s.mayWrite,

@@ -126,19 +126,12 @@ func (s *store) undoGrants(ctx context.Context, requests []backend.Grant, replie
 		reply, replied := replies[g.Key]
 		switch {
 		case reply.version != "":
-			released := casbackend.Record{Token: reply.token()}
-			releases = append(releases, write{Record: released, key: g.Key, old: reply.version, version: casbackend.Version(rand.Text())})
+			releases = append(releases, newWrite(g.Key, reply.version, casbackend.Record{Token: reply.token()}))
 		case replied && reply.seen.ID != g.ID: // with that ID, an earlier call may hold the key
 			undone[g.Key] = struct{}{}
 		}
 	}
-	if len(releases) == 0 {
-		return undone
-	}
-	written, err := trusted(ctx, s, writing, func(c session) (map[string]struct{}, error) { return s.sendReleaseGroup(c, releases) })
-	if err == nil {
-		maps.Copy(undone, written)
-	}
+	maps.Copy(undone, s.releaseAll(ctx, releases))
 	return undone
 }
 

@@ -9,6 +9,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/locker/locker"
 	"github.com/locker/locker/internal/backend"
 	"github.com/locker/locker/internal/backend/pgerr"
 )
@@ -43,7 +44,7 @@ type grouper[Request, Reply any] struct {
 	// mustWait reports whether a statement would have to wait for a place.
 	mustWait func() bool
 	// send executes one statement for requests in key order. It returns the replies by key, and may
-	// leave out a key that it has not written.
+	// leave out a key that it has not written. An error matches locker.ErrRefused if the statement was not sent.
 	send func(session, []Request) (map[string]Reply, error)
 	// undo takes back what a statement has done for the members that left after it was sent. It gets their
 	// replies, and returns the keys that need no withdrawal. It may be nil.
@@ -190,7 +191,8 @@ func (g *grouper[Request, Reply]) run(ctx context.Context, next *group[Request, 
 	if err == nil { // rows can precede an error, which undoes their writes
 		next.replies = replies
 	}
-	next.inDoubt = sent && mayHaveWritten(err) && !refusesRow(err)
+	refused := !sent || errors.Is(err, locker.ErrRefused)
+	next.inDoubt = !refused && mayHaveWritten(err) && !refusesRow(err)
 }
 
 // settle undoes the writes for the members that have left so far. Withdrawn one by one, they could not
@@ -234,6 +236,13 @@ func awaitClosed(ctx context.Context, c <-chan struct{}) bool {
 // refusesRow reports whether a value, a constraint or a trigger has made the server roll a statement back.
 // That is one member's fault, and must not cast doubt on the results of the others.
 func refusesRow(err error) bool {
+	switch mysqlNumber(err) {
+	case "1062", // ER_DUP_ENTRY
+		"1644", // ER_SIGNAL_EXCEPTION
+		"3819", // MySQL's ER_CHECK_CONSTRAINT_VIOLATED
+		"4025": // MariaDB's ER_CONSTRAINT_FAILED
+		return true
+	}
 	code := pgerr.Code(err)
 	return slices.ContainsFunc([]string{"22", "23", "P0"}, func(class string) bool { return strings.HasPrefix(code, class) })
 }

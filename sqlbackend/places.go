@@ -12,8 +12,9 @@ type priority int
 
 const (
 	renewing   priority = iota
-	writing             // releases, and acquires that have found the key free
+	writing             // releases, withdrawals, transfers, and groups of inserts
 	recording           // writes of records, which may wait for a caller's transaction
+	granting            // acquires that have found the key free
 	reading             // reads, and grants in one statement
 	collecting          // clean-up, and Review
 	priorities          // the number of priorities

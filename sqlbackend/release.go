@@ -3,10 +3,6 @@ package sqlbackend
 import (
 	"context"
 	"database/sql"
-	"errors"
-
-	"github.com/locker/locker"
-	"github.com/locker/locker/casbackend"
 )
 
 // postgresReleaseGroup is Put's UPDATE for several releases, and returns the keys that it has written.
@@ -22,40 +18,24 @@ var postgresReleaseGroup = skipPostgres.update(
 // ofRow returns an expression for the element of an array that belongs to the current row's key.
 func ofRow(array string) string { return "(" + array + ")[array_position($1::bytea[], lock_key)]" }
 
-// isRelease reports whether w frees an existing row.
-func (w write) isRelease() bool { return w.old != "" && w.TTL == 0 && w.Holder == "" }
-
-// release is Put for a write that may join a group.
-func (s *store) release(ctx context.Context, w write) error {
-	_, err := s.releaseGroups.do(ctx, w.key, w)
-	switch {
-	case errors.Is(err, errAlone):
-		return s.putAlone(ctx, w)
-	case errors.Is(err, errInDoubt):
-		return s.repeatRelease(ctx, w)
+// releaseAll takes back grants in one statement, and returns the keys that it has certainly released.
+func (s *store) releaseAll(ctx context.Context, releases []write) map[string]struct{} {
+	if len(releases) == 0 {
+		return nil
 	}
-	return err
-}
-
-// repeatRelease settles a write that a group may have made. Both statements expect the same version,
-// so at most one of them writes. casbackend could settle it too, but its budget for repeats is smaller
-// than a group.
-func (s *store) repeatRelease(ctx context.Context, w write) error {
-	err := s.putAlone(ctx, w)
-	switch {
-	case errors.Is(err, casbackend.ErrConflict):
-		if stored, readErr := s.Get(ctx, w.key); readErr == nil && stored.Version == w.version {
-			return nil
-		}
-		return errUnconfirmed
-	case errors.Is(err, locker.ErrRefused): // which is true only of the repeat
-		return errUnconfirmed
+	written, err := run(ctx, s.pool, writing, func(c session) (map[string]struct{}, error) { return s.sendReleaseGroup(c, releases) })
+	if err != nil {
+		return nil
 	}
-	return err
+	return written
 }
 
 // sendReleaseGroup returns the keys that it has written.
 func (s *store) sendReleaseGroup(c session, writes []write) (map[string]struct{}, error) {
+	if !s.sql.postgres {
+		statement, args := s.sql.mysqlReleaseGroup(writes)
+		return s.writeAll(c, writes, statement, args)
+	}
 	written := make(map[string]struct{}, len(writes))
 	scan := func(rows *sql.Rows) error {
 		var key string

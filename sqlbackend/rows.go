@@ -4,6 +4,7 @@ import (
 	"regexp"
 	"strconv"
 	"strings"
+	"time"
 )
 
 // Writes skip a row that another transaction has locked, and report it as unchanged. A statement that
@@ -17,6 +18,7 @@ const (
 	waitForRows  rowAccess = iota // the server has no SKIP LOCKED, or its replicas would skip other rows
 	skipPostgres                  // a subquery locks the rows
 	skipMySQL                     // a derived table does: a subquery cannot read the table that is written
+	failMariaDB                   // a locked row fails the statement at once; see putAccess
 )
 
 var mysqlVersion = regexp.MustCompile(`^(\d+)\.(\d+)\.`)
@@ -31,6 +33,27 @@ func (s settings) rowAccess() rowAccess {
 	return waitForRows
 }
 
+// putAccess is rowAccess for Put. For each UPDATE with skipMySQL, MariaDB creates a temporary table on
+// disk, which costs more than the write. Renewals and the clean-up pay for that, because one locked row
+// must not fail their batches.
+func (s settings) putAccess() rowAccess {
+	if s.rowAccess() == skipMySQL && s.isMariaDB() {
+		return failMariaDB
+	}
+	return s.rowAccess()
+}
+
+func (s settings) isMariaDB() bool { return strings.Contains(s["version"], "mariadb") }
+
+// joinHint turns off MySQL's hypergraph optimizer, which may join by scanning the table. The scan would
+// wait for the rows that were skipped.
+func (s settings) joinHint() string {
+	if strings.Contains(s["optimizer_switch"], "hypergraph_optimizer") { // any session can turn it on
+		return "/*+ SET_VAR(optimizer_switch = 'hypergraph_optimizer=off') */"
+	}
+	return ""
+}
+
 // mysqlSkipsLocked reports whether the server is at least MySQL 8.0 or MariaDB 10.6.
 func (s settings) mysqlSkipsLocked() bool {
 	version := s["version"]
@@ -41,7 +64,7 @@ func (s settings) mysqlSkipsLocked() bool {
 	}
 	major, _ := strconv.Atoi(numbers[1]) // they are digits
 	minor, _ := strconv.Atoi(numbers[2])
-	if strings.Contains(version, "mariadb") {
+	if s.isMariaDB() {
 		if major == 10 {
 			return minor >= 6
 		}
@@ -51,14 +74,24 @@ func (s settings) mysqlSkipsLocked() bool {
 }
 
 // unlockedMySQLRows joins the table to those of the selected rows that could be locked. The LIMIT keeps
-// MySQL from merging the derived table, which would drop SKIP LOCKED.
-func unlockedMySQLRows(rows string) string {
-	return `(SELECT lock_key AS unlocked FROM {table} {byKey} WHERE ` + rows + ` {limit} FOR UPDATE SKIP LOCKED) selected
+// MySQL from merging the derived table, which would drop SKIP LOCKED. That table also gets the extra columns.
+func unlockedMySQLRows(rows string, extra ...string) string {
+	selected := strings.Join(append([]string{"lock_key AS unlocked"}, extra...), ", ")
+	return `(SELECT ` + selected + ` FROM {table} {byKey} WHERE ` + rows + ` {limit} FOR UPDATE SKIP LOCKED) selected
 		STRAIGHT_JOIN {table} {byKey} ON lock_key = unlocked`
 }
 
 // allowJoin is needed because MariaDB's sql_safe_updates rejects a scan of the derived table.
 const allowJoin = `/*M! SET STATEMENT sql_safe_updates = 0 FOR */ `
+
+// noWait makes MariaDB fail a statement instead of waiting for a row. MySQL has no such setting.
+const noWait = `/*M! SET STATEMENT innodb_lock_wait_timeout = 0 FOR */ `
+
+// metLockedRow reports whether a statement from update has failed where another server would skip a row.
+// A wait for the whole table ends with the same error, but its limit is counted in seconds.
+func (a rowAccess) metLockedRow(err error, took time.Duration) bool {
+	return a == failMariaDB && err != nil && isLockTimeout(err) && took < time.Second
+}
 
 // update returns the template of an UPDATE of the rows that meet a condition. The arguments of the
 // condition come first only with skipMySQL; see updateArgs.
@@ -68,7 +101,9 @@ func (a rowAccess) update(set, rows string) string {
 		return `UPDATE {table} SET ` + set + ` WHERE {mayWrite} AND
 			lock_key = ANY(ARRAY(SELECT lock_key FROM {table} WHERE ` + rows + ` FOR UPDATE SKIP LOCKED))`
 	case skipMySQL:
-		return allowJoin + `UPDATE ` + unlockedMySQLRows(rows) + ` SET ` + set + ` WHERE {mayWrite}`
+		return allowJoin + `UPDATE {joinHint} ` + unlockedMySQLRows(rows) + ` SET ` + set + ` WHERE {mayWrite}`
+	case failMariaDB:
+		return noWait + waitForRows.update(set, rows)
 	}
 	return `UPDATE {table} {byKey} SET ` + set + ` WHERE ` + rows + ` AND {mayWrite}`
 }
@@ -88,7 +123,7 @@ func (a rowAccess) delete(rows string) string {
 		return `DELETE FROM {table} WHERE {mayWrite} AND
 			lock_key = ANY(ARRAY(SELECT lock_key FROM {table} WHERE ` + rows + ` FOR UPDATE SKIP LOCKED))`
 	case skipMySQL:
-		return allowJoin + `DELETE {table} FROM ` + unlockedMySQLRows(rows) + ` WHERE {mayWrite}`
+		return allowJoin + `DELETE {joinHint} {table} FROM ` + unlockedMySQLRows(rows) + ` WHERE {mayWrite}`
 	}
 	return `DELETE FROM {table} WHERE ` + rows + ` AND {mayWrite} {limit}`
 }

@@ -2,9 +2,7 @@ package sqlbackend
 
 import (
 	"context"
-	"crypto/rand"
 	"database/sql"
-	"fmt"
 	"log/slog"
 	"math/bits"
 	"slices"
@@ -13,7 +11,6 @@ import (
 
 	"github.com/locker/locker/casbackend"
 	"github.com/locker/locker/internal/backend"
-	"github.com/locker/locker/internal/backend/sqlerr"
 )
 
 const (
@@ -36,6 +33,8 @@ type store struct {
 
 	grantGroups   *grouper[backend.Grant, grantReply]
 	releaseGroups *grouper[write, struct{}]
+	readGroups    *grouper[string, casbackend.Entry]
+	insertGroups  *grouper[write, struct{}]
 }
 
 var (
@@ -44,88 +43,35 @@ var (
 	_ casbackend.Deleter = (*store)(nil)
 )
 
-// Get reads the key's row, the floor's row and a constant row. If the key has none, the other two
-// supply the floor and the time.
+// Get reads the key's row, the floor's row and a constant row.
 func (s *store) Get(ctx context.Context, key string) (casbackend.Entry, error) {
-	entries, err := s.query(ctx, reading, s.sql.get, []byte(key))
-	var missing casbackend.Entry
-	for _, e := range entries {
-		s.grants.setClock(e.Now)
-		if e.Key != floorKey {
+	if s.groupsReads() {
+		if e, err := s.readGroups.do(ctx, key, key); err == nil { // otherwise the read below finds the reason
 			return e, nil
 		}
-		missing.Token = max(missing.Token, e.Token)
-		missing.Now = e.Now
 	}
-	return missing, err
-}
-
-// write is a Put, with the version that it gives the row.
-type write struct {
-	casbackend.Record
-	key          string
-	old, version casbackend.Version
-}
-
-// Put reports a conflict if the statement may not write, or the row is locked. The Get that follows
-// finds the first, and casbackend outlasts the second.
-func (s *store) Put(ctx context.Context, key string, old casbackend.Version, rec casbackend.Record) (casbackend.Version, error) {
-	w := write{Record: rec, key: key, old: old, version: casbackend.Version(rand.Text())}
-	if w.isRelease() && s.sql.releaseGroup != "" {
-		return w.version, s.release(ctx, w)
+	entries, err := s.query(ctx, reading, s.sql.get, []byte(key))
+	if len(entries) > 0 {
+		s.grants.setClock(entries[0].Now)
 	}
-	return w.version, s.putAlone(ctx, w)
+	return entryOf(key, entries), err
 }
 
-// putAlone sends a write in a statement of its own.
-func (s *store) putAlone(ctx context.Context, w write) error {
-	statement, args := s.sql.put(w)
-	var unknown bool // an earlier try may have changed the row
-	_, err := trusted(ctx, s, writing, func(c session) (int64, error) {
-		rows, err := c.exec(statement, args...)
-		switch {
-		case err != nil:
-			unknown = unknown || mayHaveWritten(err)
-		case rows == 0 && unknown:
-			err = errUnconfirmed
-		case rows == 0:
-			err = casbackend.ErrConflict
+// entryOf finds a key in the result of getAll. If it has no row, the floor's row and the constant row
+// supply the floor and the time.
+func entryOf(key string, entries []casbackend.Entry) casbackend.Entry {
+	var missing casbackend.Entry
+	for _, e := range entries {
+		switch e.Key {
+		case floorKey:
+			missing.Token = max(missing.Token, e.Token)
+			missing.Now = e.Now
+		case key:
+			return e
 		}
-		isMySQLInsert := w.old == "" && !s.sql.postgres
-		if isMySQLInsert && classify(err) == sqlerr.RolledBack {
-			s.createFloor(c)
-		}
-		return rows, err
-	})
-	return s.explain(err)
-}
-
-// createFloor gives the floor a row with token 0, which means the same as none. It leaves an existing
-// row as it is.
-//
-// An insert reads the floor with a shared lock. While that row is missing, InnoDB locks the gap in its
-// place, and inserts into that gap keep deadlocking. Creating the row at Open would not be enough,
-// because the table can be emptied later.
-func (s *store) createFloor(c session) {
-	_, _ = c.exec(s.sql.raiseFloor, 0, 0) // if it fails, the next deadlock leads here again
-}
-
-// put returns the statement for a write, and its arguments.
-func (s *statements) put(w write) (string, []any) {
-	key := []byte(w.key)
-	version := string(w.version)
-	holder := []byte(w.Holder)
-	token := int64(w.Token)
-	ttl := int64(w.TTL)
-	if w.old == "" {
-		return s.insert, []any{key, version, w.ID, holder, token, ttl, token}
 	}
-	set := []any{version, w.ID, holder, token, ttl}
-	row := []any{key, string(w.old)}
-	return s.update, s.access.updateArgs(set, row)
+	return missing
 }
-
-var errUnconfirmed = backend.Unavailable(fmt.Errorf("%w: the connection broke during a write, which may have taken effect", casbackend.ErrTransient))
 
 // tokens returns the token of each key's holder, or 0 if it has none. As in casbackend, a lease is
 // held while its age is less than its TTL.

@@ -14,7 +14,7 @@ type Grant struct {
 	Finished func() bool
 }
 
-// Abandoned is the error of a [Grant] whose caller has left while the store awaits the reply. The store
+// Abandoned is the error of a grant whose caller has left while the store awaits the reply. The store
 // then takes back by itself whatever it has granted.
 type Abandoned struct {
 	Err error // of the caller's context

@@ -1,0 +1,115 @@
+package sqlbackend
+
+import (
+	"context"
+	"slices"
+	"strconv"
+	"strings"
+
+	"github.com/locker/locker/casbackend"
+	"github.com/locker/locker/internal/backend"
+)
+
+// On MySQL and MariaDB, groups share the statements of Get and Put, and each row keeps its conditions.
+//
+// A group writes all of its rows or none. These servers only count the rows that an UPDATE has changed,
+// and a later read cannot tell a lock that was lost from one that was released and then taken.
+
+// groupsReads reports whether Get may join a group. On PostgreSQL, the grant is also the read.
+func (s *store) groupsReads() bool { return s.sql.access == skipMySQL }
+
+// sendReadGroup is Get for several keys.
+func (s *store) sendReadGroup(c session, keys []string) (map[string]casbackend.Entry, error) {
+	if err := c.verify(s.sql.before...); err != nil {
+		return nil, err
+	}
+	args := make([]any, len(keys))
+	for i, key := range keys {
+		args[i] = []byte(key)
+	}
+	entries, err := c.entries(s.sql.getAll(len(keys)), args...)
+	byKey := make(map[string]casbackend.Entry, len(keys))
+	for _, key := range keys {
+		byKey[key] = entryOf(key, entries)
+	}
+	return byKey, err
+}
+
+// sendInsertGroup is Put for several missing rows. It writes only if all tokens exceed the floor, and fails
+// if a row exists.
+//
+// It is only for MariaDB. MySQL cannot insert without waiting, so one uncommitted insert of another
+// transaction would block the whole group, and the rows that it has already written.
+func (s *store) sendInsertGroup(c session, writes []write) (map[string]struct{}, error) {
+	// {text} is binary, so that the union converts nothing.
+	const row = "SELECT {text} AS lock_key, {text} AS version, {text} AS request_id, {text} AS holder, ? AS token, ? AS ttl_ns"
+	var args []any
+	lowest := writes[0].Token
+	for _, w := range writes {
+		args = append(args, []byte(w.key), string(w.version), w.ID, []byte(w.Holder), int64(w.Token), int64(w.TTL))
+		lowest = min(lowest, w.Token)
+	}
+	rows := row + strings.Repeat(" UNION ALL "+row, len(writes)-1)
+	statement := s.sql.expand(noWait + `INSERT INTO {table} ({columns}) SELECT added.*, {now} FROM (` + rows + `) added
+		WHERE NOT EXISTS (SELECT 1 FROM {table} WHERE lock_key = {empty} AND token >= ?) AND {mayWrite}`)
+	return s.writeAll(c, writes, statement, append(args, int64(lowest)))
+}
+
+// undoInserts releases what a group has granted to callers that have left, and returns those keys.
+func (s *store) undoInserts(ctx context.Context, inserts []write, written map[string]struct{}) map[string]struct{} {
+	var releases []write
+	for _, w := range inserts {
+		if _, inserted := written[w.key]; inserted && w.TTL > 0 {
+			releases = append(releases, newWrite(w.key, w.version, casbackend.Record{Token: w.Token}))
+		}
+	}
+	return s.releaseAll(ctx, releases)
+}
+
+// mysqlReleaseGroup returns Put's UPDATE for several releases, and its arguments. It first locks and counts
+// the rows that still have their old versions, and writes only if all do.
+func (s *statements) mysqlReleaseGroup(writes []write) (string, []any) {
+	var keys, olds, versions, ids, tokens []any
+	for _, w := range writes {
+		key := []byte(w.key)
+		keys = append(keys, key)
+		olds = append(olds, key, string(w.old))
+		versions = append(versions, key, string(w.version))
+		ids = append(ids, key, w.ID)
+		tokens = append(tokens, key, int64(w.Token))
+	}
+	all := strconv.Itoa(len(writes))
+	ofRow := "CASE lock_key" + strings.Repeat(" WHEN ? THEN ?", len(writes)) + " END"
+
+	rows := "lock_key IN " + placeholders(len(writes)) + " AND version = " + ofRow
+	rowArgs := slices.Concat(keys, olds)
+	set := "version = " + ofRow + ", request_id = COALESCE(" + ofRow + ", {empty}), token = " + ofRow +
+		", holder = {empty}, ttl_ns = 0, written_us = {now}"
+	setArgs := slices.Concat(versions, ids, tokens)
+
+	if s.putAccess == failMariaDB {
+		matched := "(SELECT COUNT(*) FROM {table} {byKey} WHERE " + rows + " FOR UPDATE)"
+		return s.expand(failMariaDB.update(set, rows+" AND "+matched+" = "+all)), slices.Concat(setArgs, rowArgs, rowArgs)
+	}
+	return s.expand("UPDATE {joinHint} " + unlockedMySQLRows(rows, "COUNT(*) OVER () AS matched") +
+		" SET " + set + " WHERE selected.matched = " + all + " AND {mayWrite}"), slices.Concat(rowArgs, setArgs)
+}
+
+// writeAll executes a group's statement, and returns the keys that it has written.
+func (s *store) writeAll(c session, writes []write, statement string, args []any) (map[string]struct{}, error) {
+	if err := c.verify(s.sql.before...); err != nil {
+		return nil, backend.Refused(err)
+	}
+	changed, err := c.exec(statement, args...)
+	switch {
+	case err != nil, changed == 0:
+		return nil, err
+	case changed != int64(len(writes)): // as after a trigger that keeps a row unchanged
+		return nil, errUnconfirmed
+	}
+	written := make(map[string]struct{}, len(writes))
+	for _, w := range writes {
+		written[w.key] = struct{}{}
+	}
+	return written, nil
+}

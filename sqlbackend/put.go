@@ -1,0 +1,147 @@
+package sqlbackend
+
+import (
+	"context"
+	"crypto/rand"
+	"errors"
+	"fmt"
+	"time"
+
+	"github.com/locker/locker"
+	"github.com/locker/locker/casbackend"
+	"github.com/locker/locker/internal/backend"
+	"github.com/locker/locker/internal/backend/sqlerr"
+)
+
+// write is a Put, with the version that it gives the row.
+type write struct {
+	casbackend.Record
+	key          string
+	old, version casbackend.Version
+}
+
+func newWrite(key string, old casbackend.Version, rec casbackend.Record) write {
+	return write{Record: rec, key: key, old: old, version: casbackend.Version(rand.Text())}
+}
+
+// isInsert reports whether w creates a row.
+func (w write) isInsert() bool { return w.old == "" }
+
+// isRelease reports whether w frees an existing row.
+func (w write) isRelease() bool { return !w.isInsert() && w.TTL == 0 && w.Holder == "" }
+
+// priority puts new locks last. Groups of reads can find keys free much faster than single statements
+// can grant them, and a holder must not wait behind all of those.
+func (w write) priority(ctx context.Context) priority {
+	if w.TTL > 0 && !backend.IsForHolder(ctx) {
+		return granting
+	}
+	return writing
+}
+
+// Put reports a conflict if the statement may not write, or the row is locked. The Get that follows
+// finds the first, and casbackend outlasts the second.
+func (s *store) Put(ctx context.Context, key string, old casbackend.Version, rec casbackend.Record) (casbackend.Version, error) {
+	w := newWrite(key, old, rec)
+	err := s.putInGroup(ctx, w)
+	switch {
+	case errors.Is(err, errAlone):
+		err = s.putAlone(ctx, w)
+	case errors.Is(err, errInDoubt):
+		err = s.settlePut(ctx, w)
+	}
+	return w.version, err
+}
+
+// putInGroup sends a write with others of its kind, if it can. The errors are those of grouper.do.
+func (s *store) putInGroup(ctx context.Context, w write) error {
+	err := errAlone
+	switch {
+	case w.isRelease() && s.sql.putAccess != waitForRows:
+		_, err = s.releaseGroups.do(ctx, w.key, w)
+	case w.isInsert() && s.sql.putAccess == failMariaDB: // see sendInsertGroup
+		_, err = s.insertGroups.do(ctx, w.key, w)
+	}
+	return err
+}
+
+// settlePut finishes a write that a group may have made. A repeat expects the same version, so at most
+// one statement writes. casbackend could settle it too, but its budget for repeats is smaller than a group.
+func (s *store) settlePut(ctx context.Context, w write) error {
+	if s.groupsReads() { // on a slow server, a statement for each member would crowd out other calls
+		if s.isStored(ctx, w) || s.putInGroup(ctx, w) == nil {
+			return nil
+		}
+	}
+	err := s.putAlone(ctx, w)
+	switch {
+	case errors.Is(err, casbackend.ErrConflict):
+		if s.isStored(ctx, w) {
+			return nil
+		}
+		return errUnconfirmed
+	case errors.Is(err, locker.ErrRefused): // which is true only of the repeat
+		return errUnconfirmed
+	}
+	return err
+}
+
+// isStored reports whether a read finds the row as w has written it.
+func (s *store) isStored(ctx context.Context, w write) bool {
+	stored, err := s.Get(ctx, w.key)
+	return err == nil && stored.Version == w.version
+}
+
+// putAlone sends a write in a statement of its own.
+func (s *store) putAlone(ctx context.Context, w write) error {
+	statement, args := s.sql.put(w)
+	var unknown bool // an earlier try may have changed the row
+	_, err := trusted(ctx, s, w.priority(ctx), func(c session) (int64, error) {
+		sent := time.Now()
+		rows, err := c.exec(statement, args...)
+		if !w.isInsert() && s.sql.putAccess.metLockedRow(err, time.Since(sent)) {
+			err = nil // as if it had skipped the row
+		}
+		switch {
+		case err != nil:
+			unknown = unknown || mayHaveWritten(err)
+		case rows == 0 && unknown:
+			err = errUnconfirmed
+		case rows == 0:
+			err = casbackend.ErrConflict
+		}
+		isMySQLInsert := w.isInsert() && !s.sql.postgres
+		if isMySQLInsert && classify(err) == sqlerr.RolledBack {
+			s.createFloor(c)
+		}
+		return rows, err
+	})
+	return s.explain(err)
+}
+
+// createFloor gives the floor a row with token 0, which means the same as none. It leaves an existing
+// row as it is.
+//
+// An insert reads the floor with a shared lock. While that row is missing, InnoDB locks the gap in its
+// place, and inserts into that gap keep deadlocking. Creating the row at Open would not be enough,
+// because the table can be emptied later.
+func (s *store) createFloor(c session) {
+	_, _ = c.exec(s.sql.raiseFloor, 0, 0) // if it fails, the next deadlock leads here again
+}
+
+// put returns the statement for a write, and its arguments.
+func (s *statements) put(w write) (string, []any) {
+	key := []byte(w.key)
+	version := string(w.version)
+	holder := []byte(w.Holder)
+	token := int64(w.Token)
+	ttl := int64(w.TTL)
+	if w.isInsert() {
+		return s.insert, []any{key, version, w.ID, holder, token, ttl, token}
+	}
+	set := []any{version, w.ID, holder, token, ttl}
+	row := []any{key, string(w.old)}
+	return s.update, s.putAccess.updateArgs(set, row)
+}
+
+var errUnconfirmed = backend.Unavailable(fmt.Errorf("%w: the connection broke during a write, which may have taken effect", casbackend.ErrTransient))

@@ -61,6 +61,17 @@ var groupBudget = []target{
 	{scenario: uniqueKeys.name, figure: throughput, ratio: true, limit: 1.5},
 }
 
+// On MariaDB and MySQL, a lock takes three statements, and the peer's takes two.
+var (
+	mariaDBBudget = []target{
+		{rtt: budgetRTT, scenario: uncontended.name, figure: latency, ratio: true, limit: 1.7},
+		{rtt: budgetRTT, scenario: uniqueKeys.name, figure: throughput, ratio: true, limit: 2.5},
+	}
+	mysqlBudget = []target{
+		{rtt: budgetRTT, scenario: uniqueKeys.name, figure: throughput, ratio: true, limit: 1.5},
+	}
+)
+
 // value returns the bounded figure, or NaN if the run failed. It reports whether there was a run.
 func (t target) value(sys system, results []result) (float64, bool) {
 	find := func(peer string) int {

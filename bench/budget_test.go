@@ -41,7 +41,7 @@ func TestDefaultRunCoversBudget(t *testing.T) {
 func TestDefaultRunCoversTables(t *testing.T) {
 	var defaults settings
 	var results []result
-	for _, sys := range []system{tableSystem, durableTableSystem, mariaDBSystem} {
+	for _, sys := range []system{tableSystem, durableTableSystem, mariaDBSystem, mysqlSystem} {
 		for _, rtt := range []time.Duration{budgetRTT, 0} {
 			for _, trial := range defaults.trials(sys, rtt) {
 				for _, p := range trial.peers {
@@ -59,15 +59,18 @@ func TestDefaultRunCoversTables(t *testing.T) {
 		"postgres-table +2ms unique-keys throughput / upsert 1.00 at least 3",
 		"postgres-table-fsync +2ms unique-keys throughput / upsert 1.00 at least 3",
 		"postgres-table-fsync loopback unique-keys throughput / upsert 1.00 at least 1.5",
+		"mariadb +2ms uncontended median time / upsert 1.00 at most 1.7",
+		"mariadb +2ms unique-keys throughput / upsert 1.00 at least 2.5",
+		"mysql +2ms unique-keys throughput / upsert 1.00 at least 1.5",
 	} {
 		if !strings.Contains(strings.Join(strings.Fields(out.String()), " "), want) {
 			t.Errorf("no target %q in:%s", want, &out)
 		}
 	}
 	if !slices.ContainsFunc(results, func(r result) bool {
-		return r.system == mariaDBSystem.name && r.peer == mariaDBSystem.reference && r.Scenario == uniqueKeys.name
+		return r.system == mariaDBSystem.name && r.peer == mariaDBSystem.reference && r.Scenario == recurringKeys.name
 	}) {
-		t.Error("MariaDB is not compared with its bare SQL")
+		t.Error("MariaDB is not compared with its bare SQL on keys that recur")
 	}
 }
 

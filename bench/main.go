@@ -20,6 +20,8 @@ import (
 	"runtime"
 	"slices"
 	"time"
+
+	"github.com/locker/locker/internal/servertest"
 )
 
 func main() {
@@ -101,6 +103,10 @@ func run(ctx context.Context, s settings, out io.Writer) error {
 	for _, rtt := range s.rtts {
 		for _, sys := range systems {
 			results, err := sys.measure(ctx, s, rtt, out)
+			if errors.Is(err, servertest.ErrMissing) && sys.optional && len(s.servers) == 0 {
+				fmt.Fprintf(s.notes(out), "\n%s is left out: %v\n", sys.name, err)
+				continue
+			}
 			if err != nil {
 				return fmt.Errorf("%s: %w", sys.name, err)
 			}

@@ -24,11 +24,31 @@ var mariaDBSystem = system{
 	},
 	watch:     newMariaDBMonitor,
 	reference: "upsert",
-	reports:   []string{uncontended.name, uniqueKeys.name},
-	peers: []peer{
-		{name: ours, open: openLocker},
-		{name: "upsert", open: openMariaDBUpsert, mute: true},
+	targets:   mariaDBBudget,
+	reports:   []string{recurringKeys.name},
+	peers:     mysqlPeers,
+}
+
+var mysqlSystem = system{
+	name: "mysql",
+	start: func(ctx context.Context) (string, func() error, error) {
+		s, err := servertest.StartMySQL(ctx)
+		if err != nil {
+			return "", nil, err
+		}
+		return s.URL, s.Stop, nil
 	},
+	optional:  true,
+	watch:     newMariaDBMonitor,
+	reference: "upsert",
+	targets:   mysqlBudget,
+	reports:   []string{uncontended.name, recurringKeys.name},
+	peers:     mysqlPeers,
+}
+
+var mysqlPeers = []peer{
+	{name: ours, open: openLocker},
+	{name: "upsert", open: openMariaDBUpsert, mute: true},
 }
 
 // openMariaDB returns a pool that sends a statement in one round trip, as the backend's does.

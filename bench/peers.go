@@ -23,6 +23,8 @@ type system struct {
 	// targets are its budget. By default, their scenarios run, and those that reports names.
 	targets []target
 	reports []string
+	// optional is true if make setup does not install the server. A default run then goes on without it.
+	optional bool
 	// local is true if there is no network to delay.
 	local bool
 	// scenarios are its own; nil: those of all.
@@ -33,7 +35,9 @@ type system struct {
 	variant string
 }
 
-var systems = []system{redisSystem, redlockSystem, etcdSystem, postgresSystem, tableSystem, durableTableSystem, mariaDBSystem, fileSystem}
+var systems = []system{
+	redisSystem, redlockSystem, etcdSystem, postgresSystem, tableSystem, durableTableSystem, mariaDBSystem, mysqlSystem, fileSystem,
+}
 
 func (sys system) runs() []scenario {
 	runs := scenarios

@@ -48,7 +48,7 @@ var (
 )
 
 // uniqueKeys comes last, because it leaves many keys on the server.
-var scenarios = []scenario{uncontended, roundTrips, goroutines, processes, waiting, memory, uniqueKeys}
+var scenarios = []scenario{uncontended, roundTrips, goroutines, processes, waiting, memory, recurringKeys, uniqueKeys}
 
 var (
 	uncontended = scenario{
@@ -71,6 +71,10 @@ var (
 	uniqueKeys = scenario{
 		name: "unique-keys", title: "64 goroutines, a new key each time",
 		figures: []figure{throughput}, delayed: true, run: runUniqueKeys,
+	}
+	recurringKeys = scenario{
+		name: "recurring-keys", title: "64 goroutines on 1000 keys that recur",
+		figures: []figure{throughput}, delayed: true, run: runRecurringKeys,
 	}
 	memory = scenario{
 		name: "memory", title: "1000 locks held by one client",

@@ -2,6 +2,7 @@ package main
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"slices"
 	"sync/atomic"
@@ -63,6 +64,29 @@ func runUniqueKeys(ctx context.Context, b *bench, p peer) ([]float64, error) {
 	prefix := b.key()
 	var n atomic.Int64
 	return b.runConcurrently(ctx, p, 64, func() string { return fmt.Sprint(prefix, "/", n.Add(1)) })
+}
+
+// runRecurringKeys takes the keys in rotation, after each has been used once.
+func runRecurringKeys(ctx context.Context, b *bench, p peer) ([]float64, error) {
+	const goroutines = 64
+	prefix := b.key()
+	keys := b.small(1000, 100)
+	var n atomic.Int64
+	next := func() string { return fmt.Sprint(prefix, "/", n.Add(1)%int64(keys)) }
+
+	c, err := p.open(ctx, b.url, longTTL)
+	if err != nil {
+		return nil, err
+	}
+	var firstUses errgroup.Group
+	firstUses.SetLimit(goroutines)
+	for range keys {
+		firstUses.Go(func() error { return pair(ctx, c, next()) })
+	}
+	if err := errors.Join(firstUses.Wait(), c.close()); err != nil {
+		return nil, err
+	}
+	return b.runConcurrently(ctx, p, goroutines, next)
 }
 
 // runConcurrently measures n goroutines that share one client.

@@ -17,10 +17,11 @@ import (
 // $LOCKER_TEST_MYSQLD, or mysqld unless that is MariaDB. It skips the test if there is none.
 func MySQL(tb testing.TB, args ...string) *Server {
 	tb.Helper()
-	return use(tb, "mysql", func(ctx context.Context) (*Server, error) { return startMySQL(ctx, args) })
+	return use(tb, "mysql", func(ctx context.Context) (*Server, error) { return StartMySQL(ctx, args...) })
 }
 
-func startMySQL(ctx context.Context, options []string) (*Server, error) {
+// StartMySQL is [MySQL] for a program. The caller stops the server.
+func StartMySQL(ctx context.Context, options ...string) (*Server, error) {
 	const install = "install MySQL's mysqld, or name it in LOCKER_TEST_MYSQLD"
 	program, err := lookPath(install, cmp.Or(os.Getenv("LOCKER_TEST_MYSQLD"), "mysqld"))
 	if err != nil {

@@ -116,10 +116,20 @@ func TestConformanceBehindBusyTransactionPooler(t *testing.T) {
 const groupChecks = `^(exclusive|token|(disturbed|interleaved)-(acquire|release|cleanup|takeover)|(ambiguous|late|abandoned)-(acquire|release)|` +
 	`(acquire|release)-is-idempotent|cancel|withdrawn|linearizable|belief-windows-under-faults|neighbours|keys-are-independent|routine|load)`
 
-// Every grant and release takes the path of a group, and those that overlap share the only place.
 func TestConformanceInGroups(t *testing.T) {
 	servertest.Long(t)
-	d := startPostgres(t)
+	startPostgres(t).testConformanceInGroups(t)
+}
+
+func TestConformanceInGroupsOnMariaDB(t *testing.T) {
+	servertest.Long(t)
+	startMariaDB(t).testConformanceInGroups(t)
+}
+
+func TestConformanceInGroupsOnMySQL(t *testing.T) { startMySQL(t).testConformanceInGroups(t) }
+
+// Every grant and release takes the path of a group, and those that overlap share the only place.
+func (d database) testConformanceInGroups(t *testing.T) {
 	var counts sqlbackend.GroupCounts
 	h := d.harness(t, d.url)
 	openSmall := h.Small

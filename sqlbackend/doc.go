@@ -22,57 +22,73 @@
 // forward, and that nobody revokes the lock. Tokens also follow that clock, so they increase after a
 // loss of data unless it is set back.
 //
-// Package casbackend drives the writes, and each statement commits by itself. A key has one row, which
-// gets a new random version with every write. The floor is the token of the row with the empty key, and
-// only rises. The database starts each TTL after the request was sent, so the holder's deadline comes
-// before the expiry.
+// Read the argument of package [casbackend] first. It decides which version a grant, a release, a
+// withdrawal or a transfer may replace, with which token, and how long the clean-up keeps a row.
+//
+// Each statement commits by itself. A key has one row, which gets a new random version with every
+// write. The floor is the token of the row with the empty key, and only rises. The database starts each
+// TTL after the request was sent, so the holder's deadline comes before the expiry.
 //
 // The writes, each with its condition and the checks that test it:
 //
-//   - A grant updates a row whose lease has ended, over the version that it has read. Its token exceeds
-//     the row's. Checks: exclusive, interleaved-takeover, tokens-increase, storetest/compare.
-//   - A grant inserts a missing row only with a token above the floor. The primary key admits one
-//     rival. Checks: storetest/atomic, storetest/floor.
-//   - On MySQL, an insert that has met a deadlock creates the floor's row with token 0, if it is missing.
-//     That leaves the floor as it was. Checks: TestCreateFloorKeepsTheFloor.
-//   - On PostgreSQL, one statement reads and grants under those conditions. It also carries a stamp,
-//     and writes only while the floor is below it. [grant.sql] shows the statement, and a grant that is
-//     barred. Checks: exclusive, TestGrantSQL.
+//   - An update writes only over the version that it names, and gives the row a new one. If the row is
+//     locked, it may write nothing instead. Grants of existing rows, releases, withdrawals, transfers
+//     and Break are all such updates. Checks: storetest/compare, storetest/versions,
+//     TestSharedStatements.
+//   - An insert creates a missing row only with a token above the floor. The primary key admits one
+//     rival. Checks: storetest/floor, storetest/compare.
+//   - On MySQL, an insert that has met a deadlock creates the floor's row with token 0, if it is
+//     missing. That leaves the floor as it was. Checks: TestCreateFloorKeepsTheFloor.
+//   - On PostgreSQL, one statement reads and grants. It needs a row that is missing or whose lease has
+//     ended, and writes only over what it has read. Its token exceeds the row's. It also carries a
+//     stamp, and writes only while the floor is below it. It is not sent for a request that has ended.
+//     [grant.sql] shows the statement, and a grant that is barred. Checks: acquire-is-idempotent,
+//     TestGroups, TestGrantNeedsTheVersionThatItHasRead, TestLateGrantIsBarred.
 //   - A bar raises the floor to the stamp of such a statement that has had no reply, because it may not
-//     have read the version yet. It precedes a release, a withdrawal and a transfer. Checks:
-//     late-acquire, TestLateGrantIsBarred.
+//     have read the version yet. It precedes another attempt, a release, a withdrawal and a transfer.
+//     Checks: TestLateGrantIsBarred, TestEndOfARequestBarsItsGrants.
 //   - A renewal ignores the version. It needs a row that still has its request ID, token and TTL, and
-//     has not expired. Checks: late-extend, no-resurrection, storetest/renew.
-//   - A release, a transfer and Break write over a version that they know to be the holder's. A
-//     transfer keeps the token, so the key is never free. Checks: late-release, transfer-once,
-//     transfer-faults, break.
-//   - A withdrawal reads the row, and gives it a new version if the request holds the key or could
-//     still get it. A write that is still in flight then fails. Checks: late-acquire,
-//     ambiguous-acquire.
-//   - A group of grants releases the rows of members that left before its reply, each over the version
-//     that the group has written. Those members never see their grants, and need no withdrawal. Checks:
-//     TestGroups.
+//     has not expired. A row that its batch has skipped does not count as renewed. Checks:
+//     TestRenewalNeedsTheSameUnexpiredLease.
 //   - The clean-up raises the floor to cover the tokens of unused rows, reads it back, and deletes them
-//     by their versions. A row is kept for twice as long as an attempt may take, so a rival's row
-//     cannot come and go during an attempt that succeeds. Checks: retaken-keys, storetest/delete,
-//     storetest/floor.
+//     by their versions. Checks: storetest/floor, storetest/expired, storetest/delete,
+//     TestRowsStayUnlessTheFloorHasRisen.
 //   - A claim of a job's record only raises its fence. A write needs the fence's token, and a sequence
-//     number that is not lower. A deletion is not fenced. Checks: record-fence, record-atomic,
-//     record-late-call.
+//     number that is not lower. A deletion is not fenced. PostgreSQL's statements are those of package
+//     pgbackend. Checks: record-fence.
 //
-// On PostgreSQL, grants or releases of different keys share a statement if they would otherwise wait
-// for a connection. Every condition applies to each row. If a group's outcome is unknown, each member
-// is read, repeated or withdrawn like a single call. Groups cannot deadlock: releases wait for no row,
-// and grants only for rows that were missing, in key order and for at most 100 ms each. Checks:
-// TestConformanceInGroups.
+// Requests for different keys share a statement if they would otherwise wait for a connection. Every
+// condition applies to each row:
 //
-// A server can be demoted, and an application can change its own pool's sessions, at any time. So every
-// read of a lock checks that the server is the writable primary. PostgreSQL rejects a standby's writes
-// itself, and a write restores a synchronous_commit that the session has lowered, except one that
-// raises the floor. On MySQL, a write has the condition that the server is not read-only, and that the
-// session commits and replicates it. With binlog_format=STATEMENT that is an earlier statement instead,
-// so a privileged account can still write to a server that becomes read-only in between. Checks:
-// server-refuses-writes, TestReadsLeaveAFencedPrimary, TestStatementBasedReplication.
+//   - A group of releases needs the old version of each row. On MySQL and MariaDB it writes all of its
+//     rows or none, so that its row count gives each member a true result. Checks: TestGroups,
+//     TestSharedStatements.
+//   - On MySQL and MariaDB, a group of reads gives each member its own row, or else the floor. Checks:
+//     TestSharedStatements.
+//   - On MariaDB, a group of inserts writes nothing if one of its rows exists, or if the floor has
+//     reached its lowest token. Checks: TestSharedStatements.
+//   - A group that has granted keys to members that left before its reply releases those rows, with
+//     their tokens. Those members never see their grants. They are still withdrawn if the reply takes
+//     another 3 s, if that release fails, or if an earlier call with their ID holds the key. Checks:
+//     TestGroups, TestSharedStatements, TestDepartedRepeatIsStillWithdrawn.
+//   - If a group's statement fails, the rows that it has returned do not count. If its outcome is
+//     unknown, each member is read, repeated or withdrawn like a single call. Checks: TestGroups,
+//     TestSharedStatements.
+//   - Groups cannot deadlock. Only PostgreSQL's grants wait for rows: for those that were missing, in
+//     key order, and for at most 100 ms each. Checks: TestGroups, TestSharedStatements.
+//
+// A server can be demoted, and an application can change its own pool's sessions, at any time:
+//
+//   - Every read of a lock checks that the server is the writable primary. Checks:
+//     TestReadsLeaveAFencedPrimary, TestSharedStatements.
+//   - PostgreSQL rejects a standby's writes itself. A write restores a synchronous_commit that the
+//     session has lowered, except one that raises the floor. Checks: TestPostgresSettings.
+//   - On MySQL and MariaDB, every write has the condition that the server is not read-only, and that
+//     the session commits and replicates it. MySQL needs an earlier statement to find an open
+//     transaction. Checks: TestEveryMySQLWriteChecksItsSession, TestSharedStatements.
+//   - With binlog_format=STATEMENT, an earlier statement checks all that instead. So a privileged
+//     account can still write to a server that becomes read-only in between. Checks:
+//     TestStatementBasedReplication.
 //
 // [manual]: https://github.com/locker/locker/blob/main/docs/sql.md
 // [grant.sql]: https://github.com/locker/locker/blob/main/sqlbackend/testdata/grant.sql

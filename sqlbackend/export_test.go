@@ -3,6 +3,8 @@ package sqlbackend
 import (
 	"context"
 	"database/sql"
+
+	"github.com/locker/locker/casbackend"
 )
 
 // Store exposes the table to tests.
@@ -26,6 +28,11 @@ func (b *Backend) CreateFloor(ctx context.Context) error {
 		return struct{}{}, nil
 	})
 	return err
+}
+
+// DeleteRow sends only the last statement of a clean-up.
+func (b *Backend) DeleteRow(ctx context.Context, e casbackend.Entry) error {
+	return b.store.exec(ctx, collecting, b.store.sql.delete(1), []byte(e.Key), string(e.Version))
 }
 
 // DB returns the Backend's pool.

@@ -43,6 +43,8 @@ type grouper[Request, Reply any] struct {
 	priority priority
 	// mustWait reports whether a statement would have to wait for a place.
 	mustWait func() bool
+	// limit returns how many members a group may have now.
+	limit func() int
 	// send executes one statement for requests in key order. It returns the replies by key, and may
 	// leave out a key that it has not written. An error matches locker.ErrRefused if the statement was not sent.
 	send func(session, []Request) (map[string]Reply, error)
@@ -73,7 +75,7 @@ type group[Request, Reply any] struct {
 
 // newGrouper returns a grouper that is in use while all of the pool's places are taken.
 func newGrouper[Request, Reply any](p *pool, priority priority, send func(session, []Request) (map[string]Reply, error)) *grouper[Request, Reply] {
-	return &grouper[Request, Reply]{pool: p, priority: priority, mustWait: p.places.allTaken, send: send}
+	return &grouper[Request, Reply]{pool: p, priority: priority, mustWait: p.places.allTaken, limit: func() int { return maxGroup }, send: send}
 }
 
 // do sends a request as part of a group, and returns its reply. The error is errAlone, errInDoubt or
@@ -106,7 +108,7 @@ func (g *grouper[Request, Reply]) do(ctx context.Context, key string, request Re
 func (g *grouper[Request, Reply]) join(key string, request Request) *group[Request, Reply] {
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	if g.gathering == nil || len(g.gathering.members) == maxGroup {
+	if g.gathering == nil || len(g.gathering.members) >= g.limit() {
 		g.gathering = g.start()
 	}
 	if g.gathering == nil {

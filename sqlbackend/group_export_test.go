@@ -3,6 +3,7 @@ package sqlbackend
 import (
 	"context"
 	"sync/atomic"
+	"time"
 )
 
 // MaxGroup is the most keys in one statement.
@@ -14,6 +15,8 @@ type GroupCounts struct{ Grants, Releases atomic.Int64 }
 // CountGroups must be called before the Backend is used.
 func (b *Backend) CountGroups(counts *GroupCounts) {
 	b.store.grantGroups.count(&counts.Grants)
+	b.store.readGroups.count(&counts.Grants)
+	b.store.insertGroups.count(&counts.Grants)
 	b.store.releaseGroups.count(&counts.Releases)
 }
 
@@ -27,13 +30,27 @@ func (g *grouper[Request, Reply]) count(shared *atomic.Int64) {
 	}
 }
 
-// ActBusy makes every grant and release join a group, as if the pool were always busy. It must be
+// ActBusy makes every statement join a group if it can, as if the pool were always busy. It must be
 // called before the Backend is used.
 func (b *Backend) ActBusy() {
 	always := func() bool { return true }
 	b.store.grantGroups.mustWait = always
 	b.store.releaseGroups.mustWait = always
+	b.store.readGroups.mustWait = always
+	b.store.insertGroups.mustWait = always
 }
+
+// AfterSharedInsert calls f before a group of inserts gives its members their results. It must be called
+// before the Backend is used.
+func (b *Backend) AfterSharedInsert(f func()) {
+	b.store.insertGroups.send = func(c session, writes []write) (map[string]struct{}, error) {
+		defer f()
+		return b.store.sendInsertGroup(c, writes)
+	}
+}
+
+// SetReplyTime pretends that the latest statement took so long.
+func (b *Backend) SetReplyTime(took time.Duration) { b.store.pool.noteReplyTime(took) }
 
 // TakePlaces makes statements wait until free is called.
 func (b *Backend) TakePlaces() (free func()) {
@@ -68,7 +85,8 @@ func (b *Backend) Waiting() (n int) {
 
 // Gathered returns the number of requests in the groups that others can still join.
 func (b *Backend) Gathered() int {
-	return b.store.grantGroups.gathered() + b.store.releaseGroups.gathered()
+	s := b.store
+	return s.grantGroups.gathered() + s.releaseGroups.gathered() + s.readGroups.gathered() + s.insertGroups.gathered()
 }
 
 func (g *grouper[Request, Reply]) gathered() int {

@@ -27,6 +27,9 @@ func (d database) testGroupWithLockedRows(t *testing.T) {
 	unlock := d.lockRows(t, "locked", "held", "free")
 	releases := releaseInGroup(t, b, acquire(t, b, "a"), held, acquire(t, b, "z"))
 	succeed(t, releases[0], releases[2])
+	ctx, cancel := context.WithTimeout(t.Context(), 200*time.Millisecond)
+	defer cancel()
+	wantFailure(t, startAcquire(ctx, b, request("free")), context.DeadlineExceeded)
 	unlock()
 	succeed(t, releases[1])
 

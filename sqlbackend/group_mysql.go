@@ -5,6 +5,7 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+	"time"
 
 	"github.com/locker/locker/casbackend"
 	"github.com/locker/locker/internal/backend"
@@ -55,6 +56,17 @@ func (s *store) sendInsertGroup(c session, writes []write) (map[string]struct{},
 	return s.writeAll(c, writes, statement, append(args, int64(lowest)))
 }
 
+// insertLimit makes groups of inserts smaller on a slow server. After a lost reply, each member may need
+// a read and a write of its own. Those must not outlast a withdrawal, or keep new calls waiting.
+func (s *store) insertLimit() int {
+	const timeToWithdraw = 2 * time.Second // for a whole group, on one connection
+	perMember := 2 * time.Duration(s.pool.replyTime.Load())
+	if perMember*maxGroup <= timeToWithdraw {
+		return maxGroup
+	}
+	return max(1, int(timeToWithdraw/perMember))
+}
+
 // undoInserts releases what a group has granted to callers that have left, and returns those keys.
 func (s *store) undoInserts(ctx context.Context, inserts []write, written map[string]struct{}) map[string]struct{} {
 	var releases []write
@@ -88,7 +100,8 @@ func (s *statements) mysqlReleaseGroup(writes []write) (string, []any) {
 	setArgs := slices.Concat(versions, ids, tokens)
 
 	if s.putAccess == failMariaDB {
-		matched := "(SELECT COUNT(*) FROM {table} {byKey} WHERE " + rows + " FOR UPDATE)"
+		// Without the derived table, MariaDB would run this as a join, with a temporary table on disk.
+		matched := "(SELECT n FROM (SELECT COUNT(*) AS n FROM {table} {byKey} WHERE " + rows + " FOR UPDATE) counted)"
 		return s.expand(failMariaDB.update(set, rows+" AND "+matched+" = "+all)), slices.Concat(setArgs, rowArgs, rowArgs)
 	}
 	return s.expand("UPDATE {joinHint} " + unlockedMySQLRows(rows, "COUNT(*) OVER () AS matched") +

@@ -12,9 +12,9 @@ type priority int
 
 const (
 	renewing   priority = iota
-	writing             // releases, withdrawals, transfers, and groups of inserts
+	writing             // releases, withdrawals and transfers
 	recording           // writes of records, which may wait for a caller's transaction
-	granting            // acquires that have found the key free
+	granting            // acquires that have found the key free, and groups of inserts
 	reading             // reads, and grants in one statement
 	collecting          // clean-up, and Review
 	priorities          // the number of priorities

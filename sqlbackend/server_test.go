@@ -110,6 +110,7 @@ func (d database) testModes(t *testing.T) {
 	defer d.exec(t, "SET GLOBAL sql_safe_updates = 0, GLOBAL sql_mode = DEFAULT")
 	d.testStore(t)
 	d.testRecords(t)
+	mysqlDatabase(t, d.server).testSharedStatementsKeepText(t) // only new sessions have the modes
 	wantFinding(t, open(t, d.url, locker.Config{}), "permissions", locker.SeverityOK)
 }
 

@@ -50,6 +50,8 @@ type deployment struct {
 	rivalNet *network
 	// onOwnClient builds the backend as an application does that has a client already.
 	onOwnClient func(t *testing.T, dial dialFunc) (ownClient, error)
+	// forSlowServer returns a copy with the settings that the manual gives for replies that take seconds. It may be nil.
+	forSlowServer func() *deployment
 
 	endpoint string // the address of a server that the others can stand in for
 	failing  string // the address of a server that answers only with errors

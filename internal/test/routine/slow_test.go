@@ -21,14 +21,6 @@ var departures = map[string]func(*scene) error{
 	"leaving-a-pause":          (*scene).leavePause,
 }
 
-// tooSlow lists the scenes in which a call needs more round trips than fit into its 10 s, in every release.
-// These drivers prepare their statements, and the connections are often new.
-var tooSlow = map[string]bool{
-	"mariadb-table/url/patient-beside-impatient":         true,
-	"mariadb-table/own-client/patient-beside-impatient":  true,
-	"postgres-table/own-client/patient-beside-impatient": true,
-}
-
 // The test is not parallel, because starting all servers at once could make other tests time out.
 func TestCallersThatGiveUp(t *testing.T) {
 	servertest.Long(t)
@@ -46,8 +38,8 @@ func playDepartures(t *testing.T, b backend) {
 	var all sync.WaitGroup
 	for name, play := range departures {
 		for _, subj := range []subject{{d, "url", false}, {d, "own-client", true}} {
-			if tooSlow[b.name+"/"+subj.name+"/"+name] {
-				continue
+			if name == "patient-beside-impatient" && d.forSlowServer != nil {
+				subj.deployment = d.forSlowServer()
 			}
 			all.Go(func() {
 				t.Run(subj.name+"/"+name, func(t *testing.T) {

@@ -113,6 +113,16 @@ func startPostgresTable(t *testing.T, useTLS bool) *deployment {
 		t.Helper()
 		return onDB(t, stdlib.OpenDB(*pgxConfig(t, driverURL, dial), stdlib.OptionBeforeConnect(p.logIn)), sqlbackend.Postgres)
 	}
+	p.forSlowServer = func() *deployment {
+		tuned := *p.deployment
+		tuned.onOwnClient = func(t *testing.T, dial dialFunc) (ownClient, error) {
+			t.Helper()
+			config := pgxConfig(t, driverURL+"&default_query_exec_mode=exec", dial)
+			noPing := stdlib.OptionShouldPing(func(context.Context, stdlib.ShouldPingParams) bool { return false })
+			return onDB(t, stdlib.OpenDB(*config, stdlib.OptionBeforeConnect(p.logIn), noPing), sqlbackend.Postgres)
+		}
+		return &tuned
+	}
 	return p.deployment
 }
 
@@ -145,7 +155,8 @@ func startMariaDBTable(t *testing.T, useTLS bool) *deployment {
 	if useTLS {
 		mode = "skip-verify"
 	}
-	return &deployment{
+	source := appUser + "@tcp(" + server.Addr + ")/test?tls=" + mode
+	d := &deployment{
 		outlastsPause: true,
 
 		url:   strings.Replace(server.URL, "tls=false", "tls="+mode, 1),
@@ -154,19 +165,31 @@ func startMariaDBTable(t *testing.T, useTLS bool) *deployment {
 			exec(s.t, admin, fmt.Sprintf("ALTER USER %s IDENTIFIED BY '%s'", account, current.rotate()))
 		}},
 		reload: action{once: true, play: func(s *scene) { exec(s.t, admin, "SET GLOBAL wait_timeout = 3600", "FLUSH PRIVILEGES") }},
-		onOwnClient: func(t *testing.T, dial dialFunc) (ownClient, error) {
-			t.Helper()
-			config, err := mysql.ParseDSN(appUser + "@tcp(" + server.Addr + ")/test?tls=" + mode)
-			servertest.Must(t, err)
-			config.DialFunc, config.Logger = dial, &mysql.NopLogger{}
-			servertest.Must(t, config.Apply(mysql.BeforeConnect(func(_ context.Context, config *mysql.Config) error {
-				config.Passwd = current.get()
-				return nil
-			})))
-			connector, err := mysql.NewConnector(config)
-			servertest.Must(t, err)
-			return onDB(t, sql.OpenDB(connector), sqlbackend.MySQL)
-		},
+
+		onOwnClient: onMySQLPool(source, &current),
+	}
+	d.forSlowServer = func() *deployment {
+		tuned := *d
+		tuned.url += "&timeout=10s"
+		tuned.onOwnClient = onMySQLPool(source+"&interpolateParams=true", &current)
+		return &tuned
+	}
+	return d
+}
+
+func onMySQLPool(source string, current *password) func(*testing.T, dialFunc) (ownClient, error) {
+	return func(t *testing.T, dial dialFunc) (ownClient, error) {
+		t.Helper()
+		config, err := mysql.ParseDSN(source)
+		servertest.Must(t, err)
+		config.DialFunc, config.Logger = dial, &mysql.NopLogger{}
+		servertest.Must(t, config.Apply(mysql.BeforeConnect(func(_ context.Context, config *mysql.Config) error {
+			config.Passwd = current.get()
+			return nil
+		})))
+		connector, err := mysql.NewConnector(config)
+		servertest.Must(t, err)
+		return onDB(t, sql.OpenDB(connector), sqlbackend.MySQL)
 	}
 }
 

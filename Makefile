@@ -2,7 +2,7 @@
 # their own, so that they raise no version in go.mod, and are built into bin/.
 
 .DEFAULT_GOAL := help
-.PHONY: help setup setup-long test-short test test-all test-long test-modules check images mmdebstrap test-containers test-matrix bench torture model mutate update
+.PHONY: help setup setup-long test-short test test-all test-long test-modules check images mmdebstrap test-containers test-mysql test-matrix bench torture model mutate mutate-safety update
 .NOTPARALLEL: # many tests depend on timing
 
 NESTED := bench containers examples/recipes internal/test/drivers lockerotel s3backend
@@ -53,7 +53,7 @@ test-short: ## short tier: run the tests that need no server
 test: setup ## standard tier: also run those on single servers, with the race detector
 	$(TEST) ./...
 
-test-all: test test-long test-modules torture test-containers ## long tier: run everything
+test-all: test test-long test-modules torture test-containers test-mysql ## long tier: run everything
 
 # Only a package whose tests import servertest can have more to run than make test has.
 TIERED = $(shell go list -f '{{.ImportPath}} {{.TestImports}} {{.XTestImports}}' ./... | awk '/internal\/servertest/ { print $$1 }')
@@ -109,11 +109,20 @@ test-containers: ## run the tests in containers, on the images that LOCKER_TEST_
 	CGO_ENABLED=0 go -C containers run . images usual || $(MAKE) images IMAGES=usual
 	CI=true LOCKER_TEST_REQUIRE=containers go -C containers test -vet=off -race -shuffle=on -count=1 -timeout 30m .
 
+# Oracle's MySQL comes from its image, unless you name a server of your own.
+MYSQLD := $(or $(LOCKER_TEST_MYSQLD),$(CURDIR)/bin/mysql/mysqld)
+# These have a subtest for each server.
+ON_EACH_SERVER := SharedStatements|MySQLSettings|FirstInserts|CreateFloor|RenewalNeeds|LockedRow|Overdue|HeldLocks
+MYSQL_TESTS := ^Test(MySQL|ConformanceInGroupsOnMySQL)$$|^Test($(ON_EACH_SERVER))/^MySQL$$
+
+test-mysql: $(MYSQLD) ## run the long tier of sqlbackend on Oracle's MySQL (Linux)
+	LOCKER_TEST_MYSQLD=$(MYSQLD) LOCKER_TEST_REQUIRE=mysql $(LONG_TEST) -run '$(MYSQL_TESTS)' ./sqlbackend
+
 test-matrix: mmdebstrap ## run them on every available version, and write docs/tested-versions.md; or on VERSIONS="redis:8 …"
 	go -C containers run . matrix $(VERSIONS)
 
-bench: setup ## compare with other libraries, on private servers, in one run
-	go -C bench run .
+bench: setup ## compare with other libraries, on private servers, in one run; also on MySQL, after make test-mysql
+	LOCKER_TEST_MYSQLD=$(MYSQLD) go -C bench run .
 
 torture: setup ## torture every backend for TIME=20s, all at the same time, or the locks at URL=…
 	go run ./torture $(if $(URL),-url '$(URL)') $(if $(TIME),-time $(TIME)) $(if $(SEED),-seed $(SEED))
@@ -123,6 +132,9 @@ model: ## run the Redlock model with 20,000 seeds
 
 mutate: ## run the conformance suite against mutants of three backends; FLAGS="-run httplock" selects some
 	go -C tools run ./mutate $(FLAGS)
+
+mutate-safety: setup-long $(MYSQLD) ## remove each condition of "Why it is safe", and see its test fail; FLAGS="-run etcd" selects some
+	PATH="$(CURDIR)/bin:$$PATH" LOCKER_TEST_MYSQLD=$(MYSQLD) go run ./internal/test/safety/mutate $(FLAGS)
 
 update: ## regenerate the golden files and docs/command.md; review the diff
 	go test ./internal/test/repo -count=1 -run '^(TestAPI|TestModules)$$' -update
@@ -140,6 +152,10 @@ bin/kube-apiserver: tools/kube-apiserver/go.mod tools/kube-apiserver/go.sum
 bin/versitygw: tools/versitygw/go.mod tools/versitygw/go.sum
 	CGO_ENABLED=0 go build -C $(<D) $(QUICK_BUILD) -o $(CURDIR)/$@ github.com/versity/versitygw/cmd/versitygw
 	@touch $@
+
+$(CURDIR)/bin/mysql/mysqld: tools/mysqld.sh
+	$(MAKE) images IMAGES=mysql:9.7
+	tools/mysqld.sh locker-test/mysql:9.7 $(@D)
 
 bin/golangci-lint: tools/go.mod tools/go.sum
 	GOBIN=$(CURDIR)/bin go install -C tools tool

@@ -115,7 +115,7 @@ MYSQLD := $(or $(LOCKER_TEST_MYSQLD),$(CURDIR)/bin/mysql/mysqld)
 ON_EACH_SERVER := SharedStatements|MySQLSettings|FirstInserts|CreateFloor|RenewalNeeds|LockedRow|Overdue|HeldLocks
 MYSQL_TESTS := ^Test(MySQL|ConformanceInGroupsOnMySQL)$$|^Test($(ON_EACH_SERVER))/^MySQL$$
 
-test-mysql: $(MYSQLD) ## run the long tier of sqlbackend on Oracle's MySQL (Linux)
+test-mysql: $(MYSQLD) ## run the suite and the tests of the SQL statements on MySQL 9.7 (Linux)
 	LOCKER_TEST_MYSQLD=$(MYSQLD) LOCKER_TEST_REQUIRE=mysql $(LONG_TEST) -run '$(MYSQL_TESTS)' ./sqlbackend
 
 test-matrix: mmdebstrap ## run them on every available version, and write docs/tested-versions.md; or on VERSIONS="redis:8 …"

@@ -27,7 +27,7 @@ where the tests also partition a Sentinel primary, an etcd leader and a minority
 `
 
 const documentTail = `
-CI runs the suite on Redis 7.0, etcd 3.7 and PostgreSQL 15, and on these servers as processes:
+CI runs the suite on Redis 7.0, etcd 3.7, PostgreSQL 15 and MySQL 9.7, and on these servers as processes:
 
 | Server | Version | Topologies |
 |---|---|---|

@@ -12,6 +12,9 @@ import (
 // Migrate applies the pending migrations on one host at a time. The others wait and then find nothing
 // to do. If the lock is lost, the context is canceled and the running migration rolls back.
 //
+// MySQL and MariaDB commit DDL at once, so nothing rolls back there. Give each migration one statement
+// that is safe to repeat, such as CREATE TABLE IF NOT EXISTS.
+//
 // Keep the locks outside the database that the migrations change, or a migration can drop their table.
 // No job record is needed, because goose records its own progress.
 func Migrate(ctx context.Context, client *locker.Client, provider *goose.Provider) error {

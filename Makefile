@@ -110,12 +110,13 @@ test-containers: ## run the tests in containers, on the images that LOCKER_TEST_
 	CI=true LOCKER_TEST_REQUIRE=containers go -C containers test -vet=off -race -shuffle=on -count=1 -timeout 30m .
 
 # Oracle's MySQL comes from its image, unless you name a server of your own.
-MYSQLD := $(or $(LOCKER_TEST_MYSQLD),$(CURDIR)/bin/mysql/mysqld)
+UNPACKED_MYSQLD := $(if $(LOCKER_TEST_MYSQLD),,bin/mysql/mysqld)
+MYSQLD := $(or $(LOCKER_TEST_MYSQLD),$(CURDIR)/$(UNPACKED_MYSQLD))
 # These have a subtest for each server.
 ON_EACH_SERVER := SharedStatements|MySQLSettings|FirstInserts|CreateFloor|RenewalNeeds|LockedRow|Overdue|HeldLocks
 MYSQL_TESTS := ^Test(MySQL|ConformanceInGroupsOnMySQL)$$|^Test($(ON_EACH_SERVER))/^MySQL$$
 
-test-mysql: $(MYSQLD) ## run the suite and the tests of the SQL statements on MySQL 9.7 (Linux)
+test-mysql: $(UNPACKED_MYSQLD) ## run the suite and the tests of the SQL statements on MySQL 9.7 (Linux)
 	LOCKER_TEST_MYSQLD=$(MYSQLD) LOCKER_TEST_REQUIRE=mysql $(LONG_TEST) -run '$(MYSQL_TESTS)' ./sqlbackend
 
 test-matrix: mmdebstrap ## run them on every available version, and write docs/tested-versions.md; or on VERSIONS="redis:8 …"
@@ -133,7 +134,7 @@ model: ## run the Redlock model with 20,000 seeds
 mutate: ## run the conformance suite against mutants of three backends; FLAGS="-run httplock" selects some
 	go -C tools run ./mutate $(FLAGS)
 
-mutate-safety: setup-long $(MYSQLD) ## remove each condition of "Why it is safe", and see its test fail; FLAGS="-run etcd" selects some
+mutate-safety: setup-long $(UNPACKED_MYSQLD) ## remove each condition of "Why it is safe", and see its test fail; FLAGS="-run etcd" selects some
 	PATH="$(CURDIR)/bin:$$PATH" LOCKER_TEST_MYSQLD=$(MYSQLD) go run ./internal/test/safety/mutate $(FLAGS)
 
 update: ## regenerate the golden files and docs/command.md; review the diff
@@ -153,7 +154,7 @@ bin/versitygw: tools/versitygw/go.mod tools/versitygw/go.sum
 	CGO_ENABLED=0 go build -C $(<D) $(QUICK_BUILD) -o $(CURDIR)/$@ github.com/versity/versitygw/cmd/versitygw
 	@touch $@
 
-$(CURDIR)/bin/mysql/mysqld: tools/mysqld.sh
+bin/mysql/mysqld: tools/mysqld.sh
 	$(MAKE) images IMAGES=mysql:9.7
 	tools/mysqld.sh locker-test/mysql:9.7 $(@D)
 

@@ -64,8 +64,8 @@ func New(ctx context.Context, db *sql.DB, dialect Dialect, opts Options) (*Backe
 	s.grantGroups.undo = s.undoGrants
 	s.releaseGroups = newGrouper(s.pool, writing, s.sendReleaseGroup)
 	s.readGroups = newGrouper(s.pool, reading, s.sendReadGroup)
-	s.insertGroups = newGrouper(s.pool, granting, s.sendInsertGroup)
-	s.insertGroups.limit = s.insertLimit
+	s.readGroups.limit = s.readLimit
+	s.insertGroups = newGrouper(s.pool, writing, s.sendInsertGroup)
 	s.insertGroups.undo = s.undoInserts
 	var b *Backend
 	if err != nil {

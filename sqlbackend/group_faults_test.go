@@ -16,6 +16,7 @@ import (
 	"github.com/jackc/pgx/v5/stdlib"
 
 	"github.com/locker/locker"
+	"github.com/locker/locker/casbackend"
 	"github.com/locker/locker/internal/servertest"
 	"github.com/locker/locker/sqlbackend"
 )
@@ -27,9 +28,9 @@ func (d database) testGroupWithLockedRows(t *testing.T) {
 	unlock := d.lockRows(t, "locked", "held", "free")
 	releases := releaseInGroup(t, b, acquire(t, b, "a"), held, acquire(t, b, "z"))
 	succeed(t, releases[0], releases[2])
-	ctx, cancel := context.WithTimeout(t.Context(), 200*time.Millisecond)
-	defer cancel()
-	wantFailure(t, startAcquire(ctx, b, request("free")), context.DeadlineExceeded)
+	free, err := b.Store().Get(t.Context(), "free")
+	check(t, err)
+	wantFailure(t, startPut(t.Context(), b, newLease("free", free.Token+1), free.Version), casbackend.ErrConflict)
 	unlock()
 	succeed(t, releases[1])
 

@@ -19,11 +19,32 @@ import (
 // groupsReads reports whether Get may join a group. On PostgreSQL, the grant is also the read.
 func (s *store) groupsReads() bool { return s.sql.access == skipMySQL }
 
+// groupsInserts reports whether inserts may join a group. MySQL cannot insert without waiting, so one
+// uncommitted insert of another transaction would block the whole group, and the rows that it has written.
+func (s *store) groupsInserts() bool { return s.sql.putAccess == failMariaDB }
+
+// grantBacklog is about the longest that grants may have to wait for a place.
+const grantBacklog = 100 * time.Millisecond
+
+// readLimit returns how many keys one statement may read: as many as one place can grant, one by one,
+// within grantBacklog.
+//
+// So on a slow server, calls queue before their reads. A queue between the read and the write would use
+// up their TTLs, and a lost reply would leave more grants than could be withdrawn in time.
+func (s *store) readLimit() int {
+	replyTime := time.Duration(s.pool.replyTime.Load())
+	if replyTime*maxGroup <= grantBacklog {
+		return maxGroup
+	}
+	return max(1, int(grantBacklog/replyTime))
+}
+
 // sendReadGroup is Get for several keys.
 func (s *store) sendReadGroup(c session, keys []string) (map[string]casbackend.Entry, error) {
 	if err := c.verify(s.sql.before...); err != nil {
 		return nil, err
 	}
+	keys = keys[:min(len(keys), s.readLimit())] // the server may have slowed down; the rest then go alone
 	args := make([]any, len(keys))
 	for i, key := range keys {
 		args[i] = []byte(key)
@@ -38,9 +59,6 @@ func (s *store) sendReadGroup(c session, keys []string) (map[string]casbackend.E
 
 // sendInsertGroup is Put for several missing rows. It writes only if all tokens exceed the floor, and fails
 // if a row exists.
-//
-// It is only for MariaDB. MySQL cannot insert without waiting, so one uncommitted insert of another
-// transaction would block the whole group, and the rows that it has already written.
 func (s *store) sendInsertGroup(c session, writes []write) (map[string]struct{}, error) {
 	// {text} is binary, so that the union converts nothing.
 	const row = "SELECT {text} AS lock_key, {text} AS version, {text} AS request_id, {text} AS holder, ? AS token, ? AS ttl_ns"
@@ -54,17 +72,6 @@ func (s *store) sendInsertGroup(c session, writes []write) (map[string]struct{},
 	statement := s.sql.expand(noWait + `INSERT INTO {table} ({columns}) SELECT added.*, {now} FROM (` + rows + `) added
 		WHERE NOT EXISTS (SELECT 1 FROM {table} WHERE lock_key = {empty} AND token >= ?) AND {mayWrite}`)
 	return s.writeAll(c, writes, statement, append(args, int64(lowest)))
-}
-
-// insertLimit makes groups of inserts smaller on a slow server. After a lost reply, each member may need
-// a read and a write of its own. Those must not outlast a withdrawal, or keep new calls waiting.
-func (s *store) insertLimit() int {
-	const timeToWithdraw = 2 * time.Second // for a whole group, on one connection
-	perMember := 2 * time.Duration(s.pool.replyTime.Load())
-	if perMember*maxGroup <= timeToWithdraw {
-		return maxGroup
-	}
-	return max(1, int(timeToWithdraw/perMember))
 }
 
 // undoInserts releases what a group has granted to callers that have left, and returns those keys.

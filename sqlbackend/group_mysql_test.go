@@ -3,6 +3,7 @@ package sqlbackend_test
 import (
 	"context"
 	"crypto/rand"
+	"errors"
 	"fmt"
 	"strconv"
 	"strings"
@@ -23,6 +24,8 @@ func TestSharedStatements(t *testing.T) {
 			d := start(t, oddMariaDB...)
 			t.Run("AnyText", d.testSharedStatementsKeepText)
 			t.Run("Reads", d.testSharedRead)
+			t.Run("SlowServer", d.testSlowServerSharesFewerReads)
+			t.Run("PartlyWritten", d.testPartlyWrittenGroup)
 			t.Run("Inserts", d.testSharedInsert)
 			t.Run("StaleRelease", d.testSharedReleaseOfLostLock)
 			t.Run("RefusedRow", d.testSharedReleaseOfRefusedRow)
@@ -31,12 +34,12 @@ func TestSharedStatements(t *testing.T) {
 			t.Run("CanceledCaller", d.testCanceledMember)
 			t.Run("LostReply", d.testSharedWritesLoseReply)
 			t.Run("LostRequest", d.testSharedReleaseIsLost)
-			t.Run("ReleasesFirst", d.testReleasePrecedesGrants)
-			t.Run("OpenTransaction", d.testSharedReleaseInOpenTransaction)
+			t.Run("Order", d.testNewGrantsComeLast)
+			t.Run("OpenTransaction", d.testGroupsInOpenTransaction)
 			t.Run("ReadOnly", d.testSharedWritesOnDemotedPrimary)
 			if d.isMariaDB(t) {
 				t.Run("DepartedMembers", d.testSharedInsertIsUndone)
-				t.Run("SlowServer", d.testSlowServerGetsSmallInserts)
+				t.Run("InDoubt", d.testSharedInsertStaysInDoubt)
 				t.Run("NoTableOnDisk", d.testWritesNeedNoTableOnDisk)
 			} else {
 				t.Run("Hypergraph", d.testHypergraphOptimizer)
@@ -61,7 +64,6 @@ func startPut(ctx context.Context, b *sqlbackend.Backend, lease locker.Lease, ol
 func insertTogether(t *testing.T, b *sqlbackend.Backend, leases ...locker.Lease) (calls []<-chan result) {
 	t.Helper()
 	defer b.TakePlaces()()
-	b.SetReplyTime(0) // however busy the machine is
 	for _, lease := range leases {
 		calls = append(calls, startPut(t.Context(), b, lease, ""))
 	}
@@ -222,32 +224,46 @@ func (d database) testSharedReleaseIsLost(t *testing.T) {
 	wantFree(t, b, "a", "b")
 }
 
-func (d database) testReleasePrecedesGrants(t *testing.T) {
+func (d database) testNewGrantsComeLast(t *testing.T) {
 	ctx, b := t.Context(), open(t, d.url+"&table=queued&max_conns=2", locker.Config{})
 	held := acquire(t, b, "released")
 	version, err := b.Store().Put(ctx, "granted", "", casbackend.Record{Token: 1})
 	check(t, err)
+	contested, err := b.Store().Put(ctx, "retried", "", casbackend.Record{Token: 1})
+	check(t, err)
+	loser := newLease("retried", 2)
+	wantFailure(t, startPut(ctx, b, loser, "stale"), casbackend.ErrConflict)
+
 	free := b.TakePlaces()
 	grant := startPut(ctx, b, newLease("granted", 2), version)
 	servertest.Eventually(t, "the grant waits", func() bool { return b.Waiting() == 1 })
 	release := start(func() (locker.Lease, error) { return held, b.Release(ctx, held) })
 	servertest.Eventually(t, "the release waits", func() bool { return b.Waiting() == 2 })
+	retry := startPut(ctx, b, loser, contested)
+	servertest.Eventually(t, "the retry waits", func() bool { return b.Waiting() == 3 })
 	free()
-	succeed(t, grant, release)
-	if first := inSession(t, b, "SELECT lock_key FROM queued ORDER BY written_us"); first != "released" {
-		t.Errorf("the row %q was written first", first)
+	succeed(t, grant, release, retry)
+	if got := inSession(t, b, "SELECT GROUP_CONCAT(lock_key ORDER BY written_us) FROM queued"); got != "released,retried,granted" {
+		t.Errorf("the rows were written in the order %s", got)
 	}
 }
 
 // The application has returned its connection to the pool in the middle of a transaction.
-func (d database) testSharedReleaseInOpenTransaction(t *testing.T) {
+func (d database) testGroupsInOpenTransaction(t *testing.T) {
 	app := mysqlDatabase(t, d.server)
 	app.SetMaxOpenConns(1)
 	b := app.onApplicationPool(t, "uncommitted")
 	leases := []locker.Lease{acquire(t, b, "a"), acquire(t, b, "b")}
 	app.exec(t, "BEGIN")
 	succeed(t, releaseInGroup(t, b, leases...)...)
-	wantFree(t, d.onApplicationPool(t, "uncommitted"), "a", "b")
+	other := d.onApplicationPool(t, "uncommitted")
+	wantFree(t, other, "a", "b")
+
+	released := acquire(t, other, "a")
+	app.exec(t, "SET TRANSACTION ISOLATION LEVEL REPEATABLE READ")
+	app.exec(t, "START TRANSACTION WITH CONSISTENT SNAPSHOT") // in which the key stays held
+	check(t, other.Release(t.Context(), released))
+	succeed(t, acquireInGroup(t, b, requests("a", "b")...)...)
 }
 
 // The user is root, who can write in spite of read_only.
@@ -289,17 +305,49 @@ func (d database) testSharedInsertIsUndone(t *testing.T) {
 	succeed(t, start(func() (locker.Lease, error) { return withdrawal, b.Release(t.Context(), withdrawal) }))
 }
 
-func (d database) testSlowServerGetsSmallInserts(t *testing.T) {
-	b := open(t, d.url+"&table=slow", locker.Config{})
+// The insert takes effect, but its reply is lost, and the repeat cannot be sent.
+func (d database) testSharedInsertStaysInDoubt(t *testing.T) {
+	network := newNetwork(t)
+	b := open(t, d.url+"&table=doubted&max_conns=2", locker.Config{Dial: network.DialContext})
+	b.ActBusy()
+	b.AfterSharedInsert(func() { _ = network.Close() })
+	network.SwallowReply()
+	err := servertest.Receive(t, startPut(t.Context(), b, newLease("k", 1), "")).err
+	if err == nil || errors.Is(err, locker.ErrRefused) {
+		t.Errorf("got %v, want an unknown outcome", err)
+	}
+}
+
+// A trigger keeps one row as it is, so the statement changes fewer rows than it has locked.
+func (d database) testPartlyWrittenGroup(t *testing.T) {
+	b := open(t, d.url+"&table=partly", locker.Config{})
+	leases := []locker.Lease{acquire(t, b, "a"), acquire(t, b, "kept")}
+	d.exec(t, `CREATE TRIGGER keep BEFORE UPDATE ON partly FOR EACH ROW IF OLD.lock_key = 'kept' THEN
+		SET NEW.version = OLD.version, NEW.ttl_ns = OLD.ttl_ns, NEW.written_us = OLD.written_us; END IF`)
+	calls := releaseInGroup(t, b, leases...)
+	succeed(t, calls[0])
+	d.exec(t, "DROP TRIGGER keep")
+	succeed(t, calls[1])
+	wantFree(t, b, "a", "kept")
+}
+
+func (d database) testSlowServerSharesFewerReads(t *testing.T) {
+	network := newNetwork(t)
+	b := open(t, d.url+"&table=slow", locker.Config{Dial: network.DialContext})
+	reads := network.Naming("WHERE lock_key IN (COALESCE")
 	free := b.TakePlaces()
-	b.SetReplyTime(300 * time.Millisecond)
+	b.SetReplyTime(30 * time.Millisecond)
 	var calls []<-chan result
-	for _, key := range numberedKeys(12) {
-		calls = append(calls, startPut(t.Context(), b, newLease(key, 1), ""))
+	for _, req := range requests(numberedKeys(12)...) {
+		calls = append(calls, startAcquire(t.Context(), b, req))
 	}
 	servertest.Eventually(t, "four groups of three wait", func() bool { return b.Waiting() == 4 && b.Gathered() == 3 })
+	b.SetReplyTime(time.Second)
 	free()
 	wantHeld(t, b, succeed(t, calls...)...)
+	if n := reads() - 12; n <= 4 { // less those of wantHeld
+		t.Errorf("the groups took %d reads, although the server had slowed down", n)
+	}
 }
 
 func (d database) testWritesNeedNoTableOnDisk(t *testing.T) {

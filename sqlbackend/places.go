@@ -12,9 +12,9 @@ type priority int
 
 const (
 	renewing   priority = iota
-	writing             // releases, withdrawals and transfers
+	writing             // groups of writes, and single ones that are not granting
 	recording           // writes of records, which may wait for a caller's transaction
-	granting            // acquires that have found the key free, and groups of inserts
+	granting            // single writes of new locks; see priorityOf
 	reading             // reads, and grants in one statement
 	collecting          // clean-up, and Review
 	priorities          // the number of priorities

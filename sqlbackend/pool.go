@@ -38,7 +38,8 @@ type pool struct {
 	recordPlaces *places
 	// overduePlaces admits as many statements marked by backlog.MarkOverdue as there are places. These
 	// withdrawals can then use all of an idle pool. But each must read before it writes, so a new call
-	// waits only for that many reads, and for the writes that follow them.
+	// waits only for that many reads, and for the writes that follow them. Groups need no admission,
+	// because readLimit bounds the writes that follow theirs.
 	overduePlaces *places
 	gate          *backend.Gate
 

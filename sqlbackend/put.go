@@ -5,7 +5,6 @@ import (
 	"crypto/rand"
 	"errors"
 	"fmt"
-	"time"
 
 	"github.com/locker/locker"
 	"github.com/locker/locker/casbackend"
@@ -30,10 +29,12 @@ func (w write) isInsert() bool { return w.old == "" }
 // isRelease reports whether w frees an existing row.
 func (w write) isRelease() bool { return !w.isInsert() && w.TTL == 0 && w.Holder == "" }
 
-// priority puts new locks last. Groups of reads can find keys free much faster than single statements
-// can grant them, and a holder must not wait behind all of those.
-func (w write) priority(ctx context.Context) priority {
-	if w.TTL > 0 && !backend.IsForHolder(ctx) {
+// priorityOf puts the grants of new locks behind other writes, because a group of reads queues many at
+// once. A request that has lost a race skips that queue, where the version that it has read would go
+// stale again.
+func (s *store) priorityOf(ctx context.Context, w write) priority {
+	isNewLock := w.TTL > 0 && !backend.IsForHolder(ctx)
+	if isNewLock && s.groupsReads() && !s.lostRace.Has(w.ID) {
 		return granting
 	}
 	return writing
@@ -57,9 +58,9 @@ func (s *store) Put(ctx context.Context, key string, old casbackend.Version, rec
 func (s *store) putInGroup(ctx context.Context, w write) error {
 	err := errAlone
 	switch {
-	case w.isRelease() && s.sql.putAccess != waitForRows:
+	case w.isRelease() && s.groupsReleases():
 		_, err = s.releaseGroups.do(ctx, w.key, w)
-	case w.isInsert() && s.sql.putAccess == failMariaDB: // see sendInsertGroup
+	case w.isInsert() && s.groupsInserts():
 		_, err = s.insertGroups.do(ctx, w.key, w)
 	}
 	return err
@@ -68,8 +69,11 @@ func (s *store) putInGroup(ctx context.Context, w write) error {
 // settlePut finishes a write that a group may have made. A repeat expects the same version, so at most
 // one statement writes. casbackend could settle it too, but its budget for repeats is smaller than a group.
 func (s *store) settlePut(ctx context.Context, w write) error {
-	if s.groupsReads() { // on a slow server, a statement for each member would crowd out other calls
-		if s.isStored(ctx, w) || s.putInGroup(ctx, w) == nil {
+	if s.groupsReads() { // a write for each member would crowd out other calls
+		if s.isStored(ctx, w) {
+			return nil
+		}
+		if err := s.putInGroup(ctx, w); err == nil { // an error would say nothing of the first statement
 			return nil
 		}
 	}
@@ -95,11 +99,11 @@ func (s *store) isStored(ctx context.Context, w write) bool {
 // putAlone sends a write in a statement of its own.
 func (s *store) putAlone(ctx context.Context, w write) error {
 	statement, args := s.sql.put(w)
+	priority := s.priorityOf(ctx, w)
 	var unknown bool // an earlier try may have changed the row
-	_, err := trusted(ctx, s, w.priority(ctx), func(c session) (int64, error) {
-		sent := time.Now()
+	_, err := trusted(ctx, s, priority, func(c session) (int64, error) {
 		rows, err := c.exec(statement, args...)
-		if !w.isInsert() && s.sql.putAccess.metLockedRow(err, time.Since(sent)) {
+		if !w.isInsert() && s.sql.putAccess.metLockedRow(err) {
 			err = nil // as if it had skipped the row
 		}
 		switch {
@@ -116,6 +120,9 @@ func (s *store) putAlone(ctx context.Context, w write) error {
 		}
 		return rows, err
 	})
+	if priority == granting && errors.Is(err, casbackend.ErrConflict) {
+		s.lostRace.Add(w.ID)
+	}
 	return s.explain(err)
 }
 

@@ -18,6 +18,9 @@ var postgresReleaseGroup = skipPostgres.update(
 // ofRow returns an expression for the element of an array that belongs to the current row's key.
 func ofRow(array string) string { return "(" + array + ")[array_position($1::bytea[], lock_key)]" }
 
+// groupsReleases reports whether releases may join a group, which must not wait for a locked row.
+func (s *store) groupsReleases() bool { return s.sql.putAccess != waitForRows }
+
 // releaseAll takes back grants in one statement, and returns the keys that it has certainly released.
 func (s *store) releaseAll(ctx context.Context, releases []write) map[string]struct{} {
 	if len(releases) == 0 {

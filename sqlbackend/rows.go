@@ -4,7 +4,6 @@ import (
 	"regexp"
 	"strconv"
 	"strings"
-	"time"
 )
 
 // Writes skip a row that another transaction has locked, and report it as unchanged. A statement that
@@ -18,7 +17,7 @@ const (
 	waitForRows  rowAccess = iota // the server has no SKIP LOCKED, or its replicas would skip other rows
 	skipPostgres                  // a subquery locks the rows
 	skipMySQL                     // a derived table does: a subquery cannot read the table that is written
-	failMariaDB                   // a locked row fails the statement at once; see putAccess
+	failMariaDB                   // only for Put: a locked row fails the update at once
 )
 
 var mysqlVersion = regexp.MustCompile(`^(\d+)\.(\d+)\.`)
@@ -88,9 +87,9 @@ const allowJoin = `/*M! SET STATEMENT sql_safe_updates = 0 FOR */ `
 const noWait = `/*M! SET STATEMENT innodb_lock_wait_timeout = 0 FOR */ `
 
 // metLockedRow reports whether a statement from update has failed where another server would skip a row.
-// A wait for the whole table ends with the same error, but its limit is counted in seconds.
-func (a rowAccess) metLockedRow(err error, took time.Duration) bool {
-	return a == failMariaDB && err != nil && isLockTimeout(err) && took < time.Second
+// A wait for the whole table ends with the same error, and has written nothing either.
+func (a rowAccess) metLockedRow(err error) bool {
+	return a == failMariaDB && err != nil && isLockTimeout(err)
 }
 
 // update returns the template of an UPDATE of the rows that meet a condition. The arguments of the

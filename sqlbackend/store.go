@@ -30,6 +30,7 @@ type store struct {
 
 	grants     grants
 	durability durability
+	lostRace   backend.Finished // the requests whose grant has met a conflict
 
 	grantGroups   *grouper[backend.Grant, grantReply]
 	releaseGroups *grouper[write, struct{}]
@@ -45,7 +46,7 @@ var (
 
 // Get reads the key's row, the floor's row and a constant row.
 func (s *store) Get(ctx context.Context, key string) (casbackend.Entry, error) {
-	if s.groupsReads() {
+	if s.groupsReads() && s.readLimit() > 1 {
 		if e, err := s.readGroups.do(ctx, key, key); err == nil { // otherwise the read below finds the reason
 			return e, nil
 		}

@@ -95,7 +95,9 @@ func TestJoinReplyLost(t *testing.T) {
 			t.Errorf("token = %d, want %d", lease.Token, want)
 		}
 		must(t, b.Release(t.Context(), lease))
-		wantIs(t, late(t.Context()), rpctypes.ErrGRPCLeaseNotFound)
+		if err := late(t.Context()); !errors.Is(err, rpctypes.ErrGRPCLeaseNotFound) {
+			t.Fatalf("a late copy of the join returned %v, want its lease to be gone", err)
+		}
 	}
 
 	lease := acquire(t, b, try("k"))

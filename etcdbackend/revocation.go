@@ -32,8 +32,8 @@ import (
 // keepalive that counts, and the entry can move to a lease that just outlasts it.
 //
 // If the former lease disappears instead, the key is freed only if the latest reading found that lease
-// in its last second, and that second has passed. Otherwise the holder has revoked it, and may still be
-// stopping its work, so the new lease runs its course.
+// in its last second, and that second has passed. Otherwise the holder may have revoked it, and may still
+// be stopping its work, so the new lease runs its course.
 
 // formerLeasePoll is how often a revocation reads the holder's former lease.
 const formerLeasePoll = 250 * time.Millisecond

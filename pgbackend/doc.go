@@ -41,7 +41,8 @@
 //     line of defense: the server counts both holds, and each release frees only its own. Checks:
 //     TestGrantWaitsForTheReleaseBeforeIt.
 //   - A token is issued while the lock is held, from a sequence that all sessions share. Without the
-//     sequence it is a transaction ID, which is flushed first. Checks: TestNoTokenWithoutTheLock,
+//     sequence it is a transaction ID, which is flushed first. The key is granted only if the token
+//     exceeds those that the backend has seen. Checks: TestNoTokenWithoutTheLock, TestSequenceIsSetBack,
 //     TestInvalidSequence, TestSequenceIsCreatedDuringAWait, TestTokensSurviveUnwrittenLog.
 //   - A renewal restarts the session's idle timeout. It counts only if the lease is valid afterwards.
 //     As a second line of defense, it is sent only if the lease is valid before. Checks:

@@ -40,8 +40,9 @@
 // The writes, each with its condition and the checks that test it:
 //
 //   - A grant needs a key on which no unexpired lease excludes the request, and a request that has
-//     neither a tombstone nor an expired lease. It stores a token above the previous one. Checks:
-//     exclusive, readers-exclusion, TestExpiredReaderIsNotRenewedBesideAnother,
+//     neither a tombstone nor an expired lease. It stores a token above the previous one, and leaves an
+//     expired predecessor a tombstone. Checks: exclusive, readers-exclusion,
+//     TestExpiredReaderIsNotRenewedBesideAnother, TestGrantLeavesItsPredecessorATombstone,
 //     TestWithdrawalLeavesATombstone, TestExpiredLeaseIsNotRevived, TestTokenExceedsTheLast.
 //   - A renewal needs an unexpired lease with the request's ID, and never shortens it. Checks:
 //     TestOnlyTheHolderRenewsAndReleases, TestExpiredLeaseIsNotRevived,
@@ -52,9 +53,9 @@
 //   - A withdrawal is a release that also leaves the queue. Its tombstone stops a late copy of the
 //     request for two minutes. A server that is out of memory may store none, and a copy can then lock
 //     the key for one TTL. Checks: TestWithdrawalLeavesTheQueue, TestWithdrawalLeavesATombstone.
-//   - A transfer needs the holder's ID and token. It replaces the ID, so the key is never free, and
-//     leaves the former holder a tombstone. One that revokes the lock never shortens the lease. Checks:
-//     transfer-once, transfer, TestTransferNeedsALeaseAndLeavesATombstone,
+//   - A transfer needs the holder's ID and token, and a receiver without a tombstone. It replaces the ID,
+//     so the key is never free, and leaves the former holder a tombstone. One that revokes the lock never
+//     shortens the lease. Checks: transfer-once, transfer, TestTransferNeedsALeaseAndLeavesATombstone,
 //     TestRevocationDoesNotShortenTheLease.
 //   - Break needs the holder's ID or token, and leaves it a tombstone. Checks:
 //     TestBreakNeedsTheTokenAndLeavesATombstone.

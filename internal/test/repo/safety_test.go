@@ -44,9 +44,6 @@ func TestSafetyArguments(t *testing.T) {
 		}
 	}
 	for _, file := range files {
-		if _, err := os.Stat("internal/test/safety/" + filepath.Dir(file) + ".txt"); err != nil {
-			continue // it has no table yet
-		}
 		for _, w := range writes[filepath.Dir(file)] {
 			w.compare(t, file)
 		}

@@ -96,6 +96,14 @@ func TestExpiredLeaseIsNotRevived(t *testing.T) {
 	})
 }
 
+func TestGrantLeavesItsPredecessorATombstone(t *testing.T) {
+	t.Parallel()
+	f := newFixture(t)
+	f.expect(script.OK, f.write(expiring("A")))
+	f.expect(script.OK, f.write(expiring("B")))
+	f.expect(script.Finished, f.write(vote("A")))
+}
+
 func TestExpiredReaderIsNotRenewedBesideAnother(t *testing.T) {
 	t.Parallel()
 	f := newFixture(t)
@@ -166,6 +174,7 @@ func TestTransferNeedsALeaseAndLeavesATombstone(t *testing.T) {
 	expired := locker.Lease{ID: "A", Token: f.expect(script.OK, f.write(expiring("A"))).Token}
 	f.expect(script.Lost, f.Transfer(expired, vote("C").Request, 0))
 	held := locker.Lease{ID: "B", Token: f.expect(script.OK, f.write(vote("B"))).Token}
+	f.expect(script.Lost, f.Transfer(held, vote("A").Request, 0)) // B has left it a tombstone
 	f.expect(script.OK, f.Transfer(held, vote("C").Request, 0))
 	f.wantLongTombstone("B")
 }

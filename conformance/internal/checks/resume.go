@@ -125,16 +125,27 @@ func (r *recovery) keepCalling(ctx context.Context, timeout time.Duration) {
 	}
 }
 
-// awaitServer waits until a new Locker is granted a key. A server may not be ready when it has started.
-func (r *recovery) awaitServer() {
-	deadline := time.Now().Add(max(reconnectLimit, r.watchdog()/3))
-	r.observer, _ = r.openWith(func(ctx context.Context, net *Network) (l locker.Locker, _ error) {
-		r.succeedsBy(deadline, r.after+", a new Locker cannot be opened", func() (err error) {
-			l, err = r.Open(ctx, net)
+// readyDeadline returns the time by which a server that has just started must accept clients.
+func (t *trial) readyDeadline() time.Time {
+	return time.Now().Add(max(reconnectLimit, t.watchdog()/3))
+}
+
+// openBy opens a Locker after a fault, and retries until the deadline. A server may not be ready when
+// it has started.
+func (t *trial) openBy(deadline time.Time, after string) (locker.Locker, *Network) {
+	return t.openWith(func(ctx context.Context, net *Network) (l locker.Locker, _ error) {
+		t.succeedsBy(deadline, after+", a new Locker cannot be opened", func() (err error) {
+			l, err = t.Open(ctx, net)
 			return err
 		})
 		return l, nil
 	})
+}
+
+// awaitServer waits until a new Locker is granted a key.
+func (r *recovery) awaitServer() {
+	deadline := r.readyDeadline()
+	r.observer, _ = r.openBy(deadline, r.after)
 	r.succeedsBy(deadline, r.after+", even a new Locker cannot acquire a free key", func() error {
 		return r.probeKey(r.observer, r.key("ready/"+word(8)))
 	})

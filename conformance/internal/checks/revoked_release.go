@@ -73,6 +73,6 @@ func (t *trial) expireReleases(l locker.Locker) bool {
 	}
 	lease := t.acquire(l, t.key(word(8)), ttl(t.long))
 	t.expire(lease)
-	_, _ = l.Extend(t.ctx, lease) // other checks verify the result
-	return l.Release(t.ctx, lease) == nil
+	_ = t.answered(func() error { _, err := l.Extend(t.ctx, lease); return err }) // other checks verify the result
+	return t.answered(func() error { return l.Release(t.ctx, lease) }) == nil
 }

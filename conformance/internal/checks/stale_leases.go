@@ -13,7 +13,7 @@ var staleLeaseChecks = []check{{
 	clause: "Extending, releasing or withdrawing a lease from before a restart disturbs no new lease, " +
 		"on any key, although the server may use the IDs of its sessions again.",
 	disruptive: true,
-	extraTime:  reconnectLimit,
+	extraTime:  3 * reconnectLimit, // includes a wait for the server after each restart
 	run:        staleAfterRestart,
 }}
 
@@ -51,7 +51,7 @@ func staleAfterRestart(t *trial) {
 		keys := []string{"old ", "new "}[i%2]
 		current = append(current, t.newLeaseholder(fmt.Sprint(keys, i)))
 	}
-	observer, _ := t.open()
+	observer, _ := t.openBy(t.readyDeadline(), "after a restart")
 	t.heal()
 	current = append(current, t.retakeOwnKeys(stale[1]))
 	t.parallel(len(stale), func(i int) { t.useStale(stale[i]) })
@@ -75,7 +75,7 @@ func (t *trial) crashOrRestart() hook {
 // newLeaseholder opens a Locker on a server that has just restarted, and acquires the named group of keys.
 // If it cannot get one, whose old lease may have survived, it takes another.
 func (t *trial) newLeaseholder(group string) leaseholder {
-	l, net := t.open()
+	l, net := t.openBy(t.readyDeadline(), "after a restart")
 	h := leaseholder{Locker: l, net: net}
 	for i := range leasesPerClient {
 		lease, err := t.tryLong(t.ctx, l, t.key(fmt.Sprint(group, "/", i)))
@@ -93,6 +93,9 @@ func (t *trial) retakeOwnKeys(stale leaseholder) leaseholder {
 	defer cancel()
 	h := leaseholder{Locker: stale.Locker, net: stale.net}
 	for _, old := range stale.leases {
+		if ctx.Err() != nil {
+			break
+		}
 		if lease, err := t.tryLong(ctx, h.Locker, old.Key); err == nil {
 			h.leases = append(h.leases, lease)
 		}
@@ -105,10 +108,15 @@ func (t *trial) tryLong(ctx context.Context, l locker.Locker, key string) (locke
 	req := t.request(key, noWait, ttl(t.long))
 	lease, err := l.Acquire(ctx, req)
 	if err != nil && !leavesNothing(l, err) {
-		_ = l.Release(ctx, locker.Lease{Key: key, ID: req.ID}) // it expires anyway
+		withdrawal, cancel := t.timeout(t.staleCallLimit()) // ctx may have expired
+		defer cancel()
+		_ = l.Release(withdrawal, locker.Lease{Key: key, ID: req.ID}) // it expires anyway
 	}
 	return lease, err
 }
+
+// staleCallLimit is the time limit for a call by an old Locker. The new leases must outlast all calls.
+func (t *trial) staleCallLimit() time.Duration { return min(t.TTL+t.slack, t.long/8) }
 
 // useStale makes each kind of call the first one on an old lease. Other checks verify the results.
 func (t *trial) useStale(h leaseholder) {
@@ -121,7 +129,7 @@ func (t *trial) useStale(h leaseholder) {
 			return h.Release(ctx, locker.Lease{Key: withdrawn.Key, ID: withdrawn.ID})
 		},
 	} {
-		limit := min(t.TTL+t.slack, t.long/8) // the new leases must outlast all calls
+		limit := t.staleCallLimit()
 		ctx, cancel := t.timeout(limit)
 		replied := poll(limit, func() bool { return known(call(ctx)) })
 		cancel()
@@ -140,7 +148,19 @@ func (t *trial) survivedStale(h leaseholder, observer locker.Locker) {
 				"new lease was valid for %v: do the IDs of sessions repeat?", lease.Key, left.Round(time.Millisecond))
 		}
 		if left > t.TTL {
-			t.release(h.Locker, t.extend(h.Locker, lease))
+			t.extendAndRelease(h.Locker, lease)
 		}
+	}
+}
+
+// extendAndRelease verifies that l can renew and release a lease. It repeats each call until the outcome
+// is known, because l may still have pooled connections from before the restart.
+func (t *trial) extendAndRelease(l locker.Locker, lease locker.Lease) {
+	var renewed locker.Lease
+	if err := t.answered(func() (err error) { renewed, err = l.Extend(t.ctx, lease); return err }); err != nil {
+		t.Fatalf(Liveness, "extending the held key %q: %v", lease.Key, err)
+	}
+	if err := t.answered(func() error { return l.Release(t.ctx, renewed) }); err != nil {
+		t.Errorf(Liveness, "releasing the held key %q: %v", lease.Key, err)
 	}
 }

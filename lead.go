@@ -3,6 +3,7 @@ package locker
 import (
 	"context"
 	"errors"
+	"fmt"
 	"strings"
 	"time"
 )
@@ -71,8 +72,9 @@ func (c *Client) checkLead(ctx context.Context, key string, fn func(context.Cont
 		return errors.New("the function is nil")
 	case s.shared:
 		return errors.New("WithShared cannot be combined with Lead: every reader would lead")
-	case c.enclosing(ctx, key) != nil:
-		return errNested
+	}
+	if outer := c.enclosing(ctx, key); outer != nil {
+		return fmt.Errorf("%w: %w", errNested, outer.heldError())
 	}
 	return nil
 }

@@ -2,11 +2,26 @@ package client_test
 
 import (
 	"context"
+	"errors"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/locker/locker"
 )
+
+func TestNestedLeadMatchesErrHeld(t *testing.T) {
+	bubble(t, func(t *testing.T) {
+		_, c := setup(t)
+		start := time.Now()
+		err := c.Do(t.Context(), "k", func(ctx context.Context, _ *locker.Lock) error {
+			return c.Lead(ctx, "k", noWork)
+		})
+		if took := time.Since(start); !errors.Is(err, locker.ErrHeld) || took != 0 {
+			t.Errorf("got %v after %v, want ErrHeld at once", err, took)
+		}
+	})
+}
 
 func TestNestedLockFailsAtOnce(t *testing.T) {
 	type valueKey struct{}

@@ -76,7 +76,8 @@ Examples:
 
   # Once a day, although cron starts it on several hosts. Needs LOCKER_URL.
   locker run --url= --key report --wait 1h --done-exit-code 0 \
-    --once-per day --time-zone Europe/Berlin -- ./report.sh
+    --once-per day --time-zone Europe/Berlin --period-offset -1h \
+    --max-hold 50m -- ./report.sh
 
   # Clean up first if the last run failed or crashed.
   locker run --key import --recover ./clean-up.sh -- ./import.sh

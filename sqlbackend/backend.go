@@ -143,6 +143,10 @@ func (s *store) setUp(ctx context.Context) (settings, error) {
 	s.sql.putAccess = server.putAccess()
 	s.sql.joinHint = server.joinHint()
 	s.sql = s.sql.expanded()
+	if s.groupsReads() {
+		// Ahead of the single grants, a group would never wait long enough to gather members.
+		s.releaseGroups.priority = granting
+	}
 	s.durability.atOpen = server.commitLevel()
 	s.pool.followsDefault.Store(server.followsDefault())
 	s.pool.maySetLevel.Store(server.isPostgres())

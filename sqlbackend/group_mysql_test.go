@@ -34,7 +34,7 @@ func TestSharedStatements(t *testing.T) {
 			t.Run("CanceledCaller", d.testCanceledMember)
 			t.Run("LostReply", d.testSharedWritesLoseReply)
 			t.Run("LostRequest", d.testSharedReleaseIsLost)
-			t.Run("Order", d.testNewGrantsComeLast)
+			t.Run("Order", d.testLoserOfARaceGoesFirst)
 			t.Run("OpenTransaction", d.testGroupsInOpenTransaction)
 			t.Run("ReadOnly", d.testSharedWritesOnDemotedPrimary)
 			if d.isMariaDB(t) {
@@ -224,7 +224,7 @@ func (d database) testSharedReleaseIsLost(t *testing.T) {
 	wantFree(t, b, "a", "b")
 }
 
-func (d database) testNewGrantsComeLast(t *testing.T) {
+func (d database) testLoserOfARaceGoesFirst(t *testing.T) {
 	ctx, b := t.Context(), open(t, d.url+"&table=queued&max_conns=2", locker.Config{})
 	held := acquire(t, b, "released")
 	version, err := b.Store().Put(ctx, "granted", "", casbackend.Record{Token: 1})
@@ -243,7 +243,7 @@ func (d database) testNewGrantsComeLast(t *testing.T) {
 	servertest.Eventually(t, "the retry waits", func() bool { return b.Waiting() == 3 })
 	free()
 	succeed(t, grant, release, retry)
-	if got := inSession(t, b, "SELECT GROUP_CONCAT(lock_key ORDER BY written_us) FROM queued"); got != "released,retried,granted" {
+	if got := inSession(t, b, "SELECT GROUP_CONCAT(lock_key ORDER BY written_us) FROM queued"); got != "retried,granted,released" {
 		t.Errorf("the rows were written in the order %s", got)
 	}
 }

@@ -12,9 +12,9 @@ type priority int
 
 const (
 	renewing   priority = iota
-	writing             // groups of writes, and single ones that are not granting
+	writing             // all other writes of locks, except as below
 	recording           // writes of records, which may wait for a caller's transaction
-	granting            // single writes of new locks; see priorityOf
+	granting            // on MySQL, single grants and groups of releases; readLimit keeps this queue short
 	reading             // reads, and grants in one statement
 	collecting          // clean-up, and Review
 	priorities          // the number of priorities

@@ -32,7 +32,7 @@ func (b *Backend) CreateFloor(ctx context.Context) error {
 
 // DeleteRow sends only the last statement of a clean-up.
 func (b *Backend) DeleteRow(ctx context.Context, e casbackend.Entry) error {
-	return b.store.exec(ctx, collecting, b.store.sql.delete(1), []byte(e.Key), string(e.Version))
+	return b.store.exec(ctx, b.store.sql.delete(1), []byte(e.Key), string(e.Version))
 }
 
 // DB returns the Backend's pool.

@@ -126,7 +126,7 @@ func (s *store) Delete(ctx context.Context, entries []casbackend.Entry, floor ui
 		args[i] = []byte(e.Key)
 		args[n+i] = string(e.Version)
 	}
-	if err := s.exec(ctx, collecting, s.sql.raiseFloor, int64(floor), int64(floor)); err != nil {
+	if err := s.exec(ctx, s.sql.raiseFloor, int64(floor), int64(floor)); err != nil {
 		return err
 	}
 	// The row count does not show whether the statement was allowed to write.
@@ -138,7 +138,7 @@ func (s *store) Delete(ctx context.Context, entries []casbackend.Entry, floor ui
 		return nil // it was not, so the rows must stay
 	}
 	s.grants.barred(int64(floor))
-	return s.exec(ctx, collecting, s.sql.delete(n), args...)
+	return s.exec(ctx, s.sql.delete(n), args...)
 }
 
 func (s *store) Close() error { return s.pool.close() }
@@ -155,9 +155,9 @@ func trusted[T any](ctx context.Context, s *store, p priority, send func(session
 	})
 }
 
-// exec executes an idempotent statement.
-func (s *store) exec(ctx context.Context, p priority, statement string, args ...any) error {
-	_, err := trusted(ctx, s, p, func(c session) (int64, error) { return c.exec(statement, args...) })
+// exec executes an idempotent statement at the priority of the clean-up.
+func (s *store) exec(ctx context.Context, statement string, args ...any) error {
+	_, err := trusted(ctx, s, collecting, func(c session) (int64, error) { return c.exec(statement, args...) })
 	return s.explain(err)
 }
 

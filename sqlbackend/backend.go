@@ -64,7 +64,6 @@ func New(ctx context.Context, db *sql.DB, dialect Dialect, opts Options) (*Backe
 	s.grantGroups.undo = s.undoGrants
 	s.releaseGroups = newGrouper(s.pool, writing, s.sendReleaseGroup)
 	s.readGroups = newGrouper(s.pool, reading, s.sendReadGroup)
-	s.readGroups.limit = s.readLimit
 	s.insertGroups = newGrouper(s.pool, writing, s.sendInsertGroup)
 	s.insertGroups.undo = s.undoInserts
 	var b *Backend
@@ -144,8 +143,7 @@ func (s *store) setUp(ctx context.Context) (settings, error) {
 	s.sql.joinHint = server.joinHint()
 	s.sql = s.sql.expanded()
 	if s.groupsReads() {
-		// Ahead of the single grants, a group would never wait long enough to gather members.
-		s.releaseGroups.priority = granting
+		s.fitGroupsToMySQL()
 	}
 	s.durability.atOpen = server.commitLevel()
 	s.pool.followsDefault.Store(server.followsDefault())

@@ -41,7 +41,7 @@ var (
 type grouper[Request, Reply any] struct {
 	pool     *pool
 	priority priority
-	// mustWait reports whether a statement would have to wait for a place.
+	// mustWait reports whether a statement would have to wait for a place, and should do so in a group.
 	mustWait func() bool
 	// limit returns how many members a group may have now.
 	limit func() int

@@ -55,12 +55,12 @@ func (b *Backend) SetReplyTime(took time.Duration) { b.store.pool.noteReplyTime(
 // TakePlaces makes statements wait until free is called.
 func (b *Backend) TakePlaces() (free func()) {
 	pool := b.store.pool
-	if b.store.groupsReads() {
-		b.SetReplyTime(0) // so that groups can fill up, however busy the machine is
-	}
 	taken := make([]int, placeCount(pool.db, pool.owned))
 	for i := range taken {
 		taken[i], _ = pool.places.take(context.Background(), renewing) // the context never ends
+	}
+	if b.store.groupsReads() {
+		b.SetReplyTime(0) // so that groups can fill up, however busy the machine is
 	}
 	return func() {
 		for _, place := range taken {

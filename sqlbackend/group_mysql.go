@@ -23,6 +23,19 @@ func (s *store) groupsReads() bool { return s.sql.access == skipMySQL }
 // uncommitted insert of another transaction would block the whole group, and the rows that it has written.
 func (s *store) groupsInserts() bool { return s.sql.putAccess == failMariaDB }
 
+// fitGroupsToMySQL must be called before the first request.
+func (s *store) fitGroupsToMySQL() {
+	s.readGroups.limit = s.readLimit
+	// Ahead of the single grants, a group would never wait long enough to gather members.
+	s.releaseGroups.priority = granting
+
+	// Once reads go alone, too few writes wait to gain from a group, and one that fails costs them time.
+	busyButFast := func() bool { return s.pool.places.allTaken() && s.readLimit() > 1 }
+	s.readGroups.mustWait = busyButFast
+	s.insertGroups.mustWait = busyButFast
+	s.releaseGroups.mustWait = busyButFast
+}
+
 // grantBacklog is about the longest that grants may have to wait for a place.
 const grantBacklog = 100 * time.Millisecond
 

@@ -334,6 +334,8 @@ func (d database) testPartlyWrittenGroup(t *testing.T) {
 func (d database) testSlowServerSharesFewerReads(t *testing.T) {
 	network := newNetwork(t)
 	b := open(t, d.url+"&table=slow", locker.Config{Dial: network.DialContext})
+	held := acquire(t, b, "held")
+	network.Delay(0, 60*time.Millisecond)
 	reads := network.Naming("WHERE lock_key IN (COALESCE")
 	free := b.TakePlaces()
 	b.SetReplyTime(30 * time.Millisecond)
@@ -343,10 +345,13 @@ func (d database) testSlowServerSharesFewerReads(t *testing.T) {
 	}
 	servertest.Eventually(t, "four groups of three wait", func() bool { return b.Waiting() == 4 && b.Gathered() == 3 })
 	b.SetReplyTime(time.Second)
+	release := start(func() (locker.Lease, error) { return held, b.Release(t.Context(), held) })
+	servertest.Eventually(t, "a release waits alone", func() bool { return b.Waiting() == 5 && b.Gathered() == 3 })
 	free()
+	succeed(t, release)
 	wantHeld(t, b, succeed(t, calls...)...)
-	if n := reads() - 12; n <= 4 { // less those of wantHeld
-		t.Errorf("the groups took %d reads, although the server had slowed down", n)
+	if n := reads() - 12; n != 12 { // less those of wantHeld
+		t.Errorf("the groups took %d reads, although the server had slowed down too much to share any", n)
 	}
 }
 

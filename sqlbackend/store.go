@@ -46,7 +46,7 @@ var (
 
 // Get reads the key's row, the floor's row and a constant row.
 func (s *store) Get(ctx context.Context, key string) (casbackend.Entry, error) {
-	if s.groupsReads() && s.readLimit() > 1 {
+	if s.groupsReads() {
 		if e, err := s.readGroups.do(ctx, key, key); err == nil { // otherwise the read below finds the reason
 			return e, nil
 		}

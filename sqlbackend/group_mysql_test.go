@@ -86,6 +86,7 @@ func (d database) testSharedStatementsKeepText(t *testing.T) {
 		"interpolated": open(t, d.url+"&table=interpolated", locker.Config{}),
 		"prepared":     d.onApplicationPool(t, "prepared"),
 	} {
+		d.setFloor(t, table, 0) // without that row, single inserts deadlock
 		rows := table + " WHERE LENGTH(lock_key) > 0"
 		leases, reqs := make([]locker.Lease, len(texts)), requests(texts...)
 		for i, text := range texts {
@@ -333,15 +334,19 @@ func (d database) testPartlyWrittenGroup(t *testing.T) {
 
 func (d database) testSlowServerSharesFewerReads(t *testing.T) {
 	network := newNetwork(t)
-	b := open(t, d.url+"&table=slow", locker.Config{Dial: network.DialContext})
+	// The statements use the one open connection. A group would give up on a login at this speed.
+	b := open(t, d.url+"&table=slow&max_conns=2", locker.Config{Dial: network.DialContext})
 	held := acquire(t, b, "held")
 	network.Delay(0, 60*time.Millisecond)
 	reads := network.Naming("WHERE lock_key IN (COALESCE")
 	free := b.TakePlaces()
 	b.SetReplyTime(30 * time.Millisecond)
 	var calls []<-chan result
-	for _, req := range requests(numberedKeys(12)...) {
-		calls = append(calls, startAcquire(t.Context(), b, req))
+	for _, key := range numberedKeys(12) {
+		calls = append(calls, start(func() (locker.Lease, error) {
+			_, err := b.Store().Get(t.Context(), key)
+			return locker.Lease{}, err
+		}))
 	}
 	servertest.Eventually(t, "four groups of three wait", func() bool { return b.Waiting() == 4 && b.Gathered() == 3 })
 	b.SetReplyTime(time.Second)
@@ -349,8 +354,8 @@ func (d database) testSlowServerSharesFewerReads(t *testing.T) {
 	servertest.Eventually(t, "a release waits alone", func() bool { return b.Waiting() == 5 && b.Gathered() == 3 })
 	free()
 	succeed(t, release)
-	wantHeld(t, b, succeed(t, calls...)...)
-	if n := reads() - 12; n != 12 { // less those of wantHeld
+	succeed(t, calls...)
+	if n := reads(); n != 12 {
 		t.Errorf("the groups took %d reads, although the server had slowed down too much to share any", n)
 	}
 }

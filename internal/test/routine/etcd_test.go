@@ -62,7 +62,7 @@ func startEtcd(t *testing.T, useTLS bool) *deployment {
 		_, err := root.UserChangePassword(s.ctx, appUser, etcdPassword)
 		servertest.Must(s.t, err)
 	}}
-	d.switchover = action{once: true, play: func(s *scene) { moveLeader(s, config) }}
+	d.switchover = action{once: true, keepsLocks: true, play: func(s *scene) { moveLeader(s, config) }}
 	return d
 }
 

@@ -27,6 +27,8 @@ type event struct {
 type action struct {
 	play func(*scene)
 	once bool
+	// keepsLocks means that the servers lose no data, so the event's frees excuses nothing.
+	keepsLocks bool
 }
 
 // restartTime is how long a restarting endpoint refuses connections.

@@ -206,7 +206,7 @@ func startRedis(t *testing.T, useTLS bool) *deployment {
 		primary, replica = replica, primary
 		d.rivalNet.route(first.Addr, primary.Addr)
 	}
-	d.switchover = action{once: true, play: func(s *scene) {
+	d.switchover = action{once: true, keepsLocks: true, play: func(s *scene) {
 		swap(s.t)
 		s.net.route(first.Addr, primary.Addr)
 		s.t.Cleanup(func() { swap(t) })
@@ -255,6 +255,7 @@ func startSentinel(t *testing.T, useTLS bool) *deployment {
 		t.Cleanup(func() { _ = client.Close() })
 		return onPool(t, client)
 	}
+	// SENTINEL FAILOVER does not wait for the replica to catch up, so it can lose locks.
 	d.switchover = action{once: true, play: func(s *scene) { servertest.Must(s.t, group.Failover(s.ctx)) }}
 	return d
 }
@@ -277,10 +278,12 @@ func startCluster(t *testing.T, useTLS bool) *deployment {
 		b, err := redisbackend.New(t.Context(), client, redisbackend.Options{})
 		return ownClient{Locker: b}, err
 	}
-	next := 0 // a member that has just been elected would pause its clients for seconds
-	d.switchover = action{once: true, play: func(s *scene) {
-		servertest.Must(s.t, cluster.Failover(s.ctx, next))
-		next++
+	d.switchover = action{once: true, keepsLocks: true, play: func(s *scene) {
+		slot, err := cluster.SlotOf(s.ctx, s.heldKey())
+		servertest.Must(s.t, err)
+		primary, err := cluster.Owner(s.ctx, slot)
+		servertest.Must(s.t, err)
+		servertest.Must(s.t, cluster.Failover(s.ctx, primary))
 	}}
 	return d
 }

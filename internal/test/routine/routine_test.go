@@ -4,8 +4,6 @@ import (
 	"context"
 	"flag"
 	"net"
-	"regexp"
-	"slices"
 	"sync"
 	"testing"
 
@@ -34,10 +32,6 @@ var backends = []backend{
 	{name: "pgbouncer-table", start: startPgBouncerTable, noTLS: true},
 	{name: "mariadb-table", start: startMariaDBTable},
 }
-
-// knownFailures match the names of the cases that are skipped if they fail. Remove an entry with
-// the fix.
-var knownFailures []*regexp.Regexp
 
 // dialFunc makes a client's connections.
 type dialFunc = func(ctx context.Context, network, addr string) (net.Conn, error)
@@ -102,9 +96,7 @@ func TestRoutineEvents(t *testing.T) {
 			// The cases mostly wait, so they run at once and not as parallel tests, which are few.
 			var both sync.WaitGroup
 			both.Go(func() { t.Run("plain", func(t *testing.T) { playAll(t, b.start(t, false), events) }) })
-			if !b.noTLS {
-				both.Go(func() { t.Run("tls", func(t *testing.T) { playAll(t, b.start(t, true), eventsWithTLS()) }) })
-			}
+			both.Go(func() { t.Run("tls", b.playAllWithTLS) })
 			both.Wait()
 		})
 	}
@@ -112,11 +104,18 @@ func TestRoutineEvents(t *testing.T) {
 
 var allWithTLS = flag.Bool("all-with-tls", false, "also play with TLS the events in which it makes no difference")
 
-func eventsWithTLS() []event {
-	if *allWithTLS {
-		return events
+func (b backend) playAllWithTLS(t *testing.T) {
+	if b.noTLS {
+		t.Skip("the test cannot start these servers with TLS")
 	}
-	return slices.DeleteFunc(slices.Clone(events), func(e event) bool { return !e.tlsMatters })
+	d := b.start(t, true)
+	d.openRival(t)
+	playWith(t, d, events, func(t *testing.T, subj subject, e event, a action) error {
+		if !e.tlsMatters && !*allWithTLS {
+			t.Skip("TLS makes no difference in this event: pass -all-with-tls to play it")
+		}
+		return play(t, subj, e, a)
+	})
 }
 
 func (d *deployment) openRival(t *testing.T) {
@@ -144,14 +143,12 @@ func playWith(t *testing.T, d *deployment, events []event, play func(*testing.T,
 	var afterwards []func()
 	for _, e := range events {
 		for _, s := range []subject{{d, "url", false}, {d, "own-client", true}} {
-			a := e.on(s)
-			run := func() { t.Run(s.name+"/"+e.name, func(t *testing.T) { report(t, play(t, s, e, a)) }) }
-			switch {
-			case a.play == nil:
-			case (e.slow || e.serverWide) && !servertest.RunsLong(t):
-			case e.serverWide:
+			run := func() {
+				t.Run(s.name+"/"+e.name, func(t *testing.T) { report(t, play(t, s, e, e.actionOrSkip(t, s))) })
+			}
+			if e.serverWide {
 				afterwards = append(afterwards, run)
-			default:
+			} else {
 				concurrent.Go(run)
 			}
 		}
@@ -162,14 +159,22 @@ func playWith(t *testing.T, d *deployment, events []event, play func(*testing.T,
 	}
 }
 
+// actionOrSkip returns how to cause the event, or skips a scene that is left out.
+func (e event) actionOrSkip(t *testing.T, s subject) action {
+	t.Helper()
+	a := e.on(s)
+	if a.play == nil {
+		t.Skip("the event cannot be caused here, or this client is not promised to get through it")
+	}
+	if e.slow || e.serverWide {
+		servertest.Long(t)
+	}
+	return a
+}
+
 func report(t *testing.T, err error) {
 	t.Helper()
-	known := slices.ContainsFunc(knownFailures, func(name *regexp.Regexp) bool { return name.MatchString(t.Name()) })
-	switch {
-	case err == nil:
-	case known:
-		t.Skipf("known failure: %v", err)
-	default:
+	if err != nil {
 		t.Error(err)
 	}
 }

@@ -48,7 +48,7 @@ func play(t *testing.T, subj subject, e event, a action) error {
 	if e.interrupts {
 		return s.playInterruption(a, leave)
 	}
-	s.mayLose = s.client.Locker().Capabilities().EarlyFree&e.frees != 0
+	s.mayLose = !a.keepsLocks && s.client.Locker().Capabilities().EarlyFree&e.frees != 0
 	var held *locker.Lock
 	if !s.mayLose {
 		var err error
@@ -135,8 +135,11 @@ func (s *scene) holdTwo() (*locker.Lock, error) {
 	if _, err := s.client.Acquire(s.ctx, s.neighbor); err != nil {
 		return nil, err
 	}
-	return s.client.Acquire(s.ctx, s.keys+"held")
+	return s.client.Acquire(s.ctx, s.heldKey())
 }
+
+// heldKey is the key of the lock that must survive the event.
+func (s *scene) heldKey() string { return s.keys + "held" }
 
 // fillPool leaves several idle connections, so that one repeat is not enough to get past them.
 func (s *scene) fillPool() error {
@@ -179,15 +182,16 @@ func (s *scene) inspectDuring(a action) error {
 	return <-result
 }
 
-// keep releases a lock after its next automatic renewal. It does not wait for that after an event
-// that the other cases have to wait for.
+// keep releases a lock after its next automatic renewal. After an event that the other cases have to
+// wait for, it renews the lock at once.
 func (s *scene) keep(lock *locker.Lock, e event) error {
 	const pause = 20 * time.Millisecond
-	if !e.serverWide {
-		for before := lock.Deadline(); lock.Deadline().Equal(before); {
-			if !sleep(lock.Context(), pause) {
-				return lock.Err()
-			}
+	if e.serverWide {
+		return errors.Join(lock.Extend(s.ctx), lock.Release(s.ctx))
+	}
+	for before := lock.Deadline(); lock.Deadline().Equal(before); {
+		if !sleep(lock.Context(), pause) {
+			return lock.Err()
 		}
 	}
 	return lock.Release(s.ctx)

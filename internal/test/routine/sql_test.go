@@ -109,6 +109,7 @@ func startPostgresTable(t *testing.T, useTLS bool) *deployment {
 	driverURL := p.url
 	p.url = tableURL(driverURL)
 	p.block = lockRow(p.admin, "$1")
+	p.switchover.keepsLocks = true // unlike an advisory lock, a row outlives its session
 	p.onOwnClient = func(t *testing.T, dial dialFunc) (ownClient, error) {
 		t.Helper()
 		return onDB(t, stdlib.OpenDB(*pgxConfig(t, driverURL, dial), stdlib.OptionBeforeConnect(p.logIn)), sqlbackend.Postgres)

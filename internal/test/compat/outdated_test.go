@@ -1,17 +1,23 @@
 package compat
 
-// outdated lists the released tests that may fail on the working tree, each with the reason. Some of
-// them depend on a random order, and do not fail every time.
-var outdated = map[*release]map[string]string{
+import (
+	"regexp"
+	"strings"
+	"testing"
+)
+
+// outdated lists the released tests that may fail on the working tree. Some of them depend on a random
+// order, and do not fail every time.
+var outdated = map[*release]map[string]excuse{
 	release4: {
-		"job.TestSkipAtABoundaryWarns":                "that warning comes with the next run, once the skip is known to have cost one",
+		"job.TestSkipAtABoundaryWarns":                laterWarning,
 		"etcdbackend.TestFullDatabase":                fullEtcd,
 		"kubebackend.TestInPod":                       emptyCA,
 		"etcdbackend.TestOpenDoesNotWaitForAMinority": lateEndpoint,
 		"kubebackend.TestRetryAfter":                  probes,
 	},
 	release5: {
-		"sqlbackend.TestLastConnectionOutlivesItsTimers": "the spare stands in for a refused login, and not for a failed dial",
+		"sqlbackend.TestLastConnectionOutlivesItsTimers": failedDial,
 		"etcdbackend.TestOpenDoesNotWaitForAMinority":    lateEndpoint,
 		"kubebackend.TestRetryAfter":                     probes,
 	},
@@ -21,10 +27,76 @@ var outdated = map[*release]map[string]string{
 	},
 }
 
-const fullEtcd = "a full database is an outage, and not a configuration error"
+// An excuse lets a test fail in one way.
+type excuse struct {
+	failure string // a regular expression for the test's message
+	reason  string
+}
 
-const emptyCA = "a ca.crt that is empty while it is replaced no longer fails a call"
+var (
+	laterWarning = excuse{
+		failure: `^got "", want it to contain "Job.Offset"$`,
+		reason:  "that warning comes with the next run, once the skip is known to have cost one",
+	}
+	fullEtcd = excuse{
+		failure: `alarm disarm.* matches ErrUnavailable$`,
+		reason:  "a full database is an outage, and not a configuration error",
+	}
+	emptyCA = excuse{
+		failure: `^Inspect after ca.crt changed = <nil>,`,
+		reason:  "a ca.crt that is empty while it is replaced no longer fails a call",
+	}
+	lateEndpoint = excuse{
+		failure: `^no warning names the silent endpoint: ""$`,
+		reason:  "an endpoint causes a warning once it has refused or been silent for a second, and no longer after 0.1 s",
+	}
+	probes = excuse{
+		failure: `^reads were sent at \[0s 3s 6s( 9s)+( 12s)*\],`,
+		reason:  "an outage's probe also reads once the pause has ended, because a running call may leave before its reply",
+	}
+	failedDial = excuse{
+		failure: `extend "k".*refused`,
+		reason:  "the spare stands in for a refused login, and not for a failed dial",
+	}
+)
 
-const probes = "an outage's probe also reads once the pause has ended, because a running call may leave before its reply"
+// testMessage finds the first line of each message or panic in a test's output.
+var testMessage = regexp.MustCompile(`(?m)^(?: +\w+\.go:\d+|panic): (.*)$`)
 
-const lateEndpoint = "an endpoint causes a warning once it has refused or been silent for a second, and no longer after 0.1 s"
+// covers reports whether a test's output has the expected failure, and no other.
+func (e excuse) covers(output string) bool {
+	expected := regexp.MustCompile(e.failure)
+	found := false
+	for _, match := range testMessage.FindAllStringSubmatch(output, -1) {
+		switch message := match[1]; {
+		case expected.MatchString(message):
+			found = true
+		case strings.HasPrefix(message, "log of the "): // servertest adds that to any failure
+		default:
+			return false
+		}
+	}
+	return found
+}
+
+func TestExcuseCoversOnlyItsFailure(t *testing.T) {
+	const (
+		expected  = "    a_test.go:1: no warning\n"
+		other     = "    a_test.go:2: two holders\n"
+		serverLog = "    testing.go:3: log of the etcd server:\n        ready\n"
+		panicked  = "panic: nil map\n"
+	)
+	e := excuse{failure: "^no warning$"}
+	for output, want := range map[string]bool{
+		expected:             true,
+		expected + serverLog: true,
+		expected + other:     false,
+		expected + panicked:  false,
+		other:                false,
+		serverLog:            false,
+	} {
+		if got := e.covers(output); got != want {
+			t.Errorf("covers(%q) = %t, want %t", output, got, want)
+		}
+	}
+}

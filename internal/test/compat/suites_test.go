@@ -46,7 +46,7 @@ var suites = []suite{
 const notBehavior = `^Test(API|Modules|Imports|Links|Snippets|Guarantees|Readme.*|Document.*|.*Conformance.*)$`
 
 // TestReleasedSuites runs the black-box tests and examples of the [baselines] against the working
-// tree. Only those in [outdated] may fail.
+// tree. Only those in [outdated] may fail, and only as it expects.
 func TestReleasedSuites(t *testing.T) {
 	servertest.Long(t)
 	watchSources(t)
@@ -167,11 +167,13 @@ func runSuites(t *testing.T, overlay, pattern string, packages []string) map[str
 func (r *release) judgeSuites(t *testing.T, results map[string]testResult) {
 	t.Helper()
 	for _, name := range slices.Sorted(maps.Keys(results)) {
-		switch reason, listed := outdated[r][name]; {
-		case listed:
-			t.Logf("%s: %s", name, reason)
-		case results[name].failed:
-			t.Errorf("%s fails on the working tree:\n%s", name, results[name].output)
+		result := results[name]
+		switch excuse, listed := outdated[r][name]; {
+		case !result.failed:
+		case listed && excuse.covers(result.output):
+			t.Logf("%s: %s", name, excuse.reason)
+		default:
+			t.Errorf("%s fails on the working tree:\n%s", name, result.output)
 		}
 	}
 	t.Logf("%d tests and examples ran", len(results))

@@ -16,7 +16,7 @@ export LOCKER_TEST_REQUIRE ?= redis,etcd,postgres,mariadb,kubernetes,s3
 # By default, every test process sleeps for a second before it exits.
 export GORACE ?= atexit_sleep_ms=0
 # Each build setting compiles the dependencies again. So programs are built without cgo, as the command is.
-images torture bin/golangci-lint bin/vet: export CGO_ENABLED := 0
+images torture bin/actionlint bin/golangci-lint bin/vet: export CGO_ENABLED := 0
 
 help: ## show this list
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "make %-17s%s\n", $$1, $$2 }' $(MAKEFILE_LIST)
@@ -83,7 +83,8 @@ LINT := GOFLAGS="$$(go env GOFLAGS) -race" $(CURDIR)/bin/golangci-lint run
 # Go 1.26's own vet has neither of these two analyzers.
 CROSS_VET := bin/vet -scannererr=false -sqlrowserr=false
 
-check: bin/golangci-lint bin/vet ## vet and lint every module, and check formatting and go.mod
+check: bin/actionlint bin/golangci-lint bin/vet ## vet and lint every module and the workflow, and check formatting and go.mod
+	bin/actionlint .github/workflows/*.yml
 	bin/golangci-lint fmt --diff
 	$(LINT) ./...
 	set -e; for module in . $(NESTED); do go -C $$module vet -race ./...; done
@@ -157,6 +158,10 @@ bin/versitygw: tools/versitygw/go.mod tools/versitygw/go.sum
 bin/mysql/mysqld: tools/mysqld.sh
 	$(MAKE) images IMAGES=mysql:9.7
 	tools/mysqld.sh locker-test/mysql:9.7 $(@D)
+
+bin/actionlint: tools/actionlint/go.mod tools/actionlint/go.sum
+	GOBIN=$(CURDIR)/bin go install -C $(<D) tool
+	@touch $@
 
 bin/golangci-lint: tools/go.mod tools/go.sum
 	GOBIN=$(CURDIR)/bin go install -C tools tool

@@ -22,6 +22,7 @@ const maxLeadErrors = 3
 //
 //   - fn's result, if fn returns while it still leads. The lock is released.
 //   - An error matching ctx's error when ctx is done, or ErrClosed after Shutdown or Close.
+//   - ErrHeld, at once, if ctx comes from work that holds the key.
 //   - An error other than an outage, such as a missing permission, if its first three campaigns all
 //     fail with one. Later errors are logged and retried.
 func (c *Client) Lead(ctx context.Context, key string, fn func(ctx context.Context, lock *Lock) error, opts ...DoOption) error {

@@ -23,13 +23,15 @@ func (s *store) groupsReads() bool { return s.sql.access == skipMySQL }
 // uncommitted insert of another transaction would block the whole group, and the rows that it has written.
 func (s *store) groupsInserts() bool { return s.sql.putAccess == failMariaDB }
 
-// fitGroupsToMySQL must be called before the first request.
+// fitGroupsToMySQL limits sharing by the server's speed, and queues groups of releases with the single
+// grants. It must be called before the first request.
 func (s *store) fitGroupsToMySQL() {
 	s.readGroups.limit = s.readLimit
 	// Ahead of the single grants, a group would never wait long enough to gather members.
 	s.releaseGroups.priority = granting
 
-	// Once reads go alone, too few writes wait to gain from a group, and one that fails costs them time.
+	// On a slow server, reads go alone, so few writes wait at once. A group would save little, and its
+	// members must queue again if it fails.
 	busyButFast := func() bool { return s.pool.places.allTaken() && s.readLimit() > 1 }
 	s.readGroups.mustWait = busyButFast
 	s.insertGroups.mustWait = busyButFast

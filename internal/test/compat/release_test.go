@@ -83,10 +83,15 @@ func (r *release) source(t *testing.T) string {
 	return dir
 }
 
-// build compiles a main package of the module in dir and returns the path of the executable.
+// build compiles a main package of the module in dir and returns the path of the executable. That is
+// kept in bin/compat, so that Go links it again only after a change.
 func build(t *testing.T, dir, pkg string, flags ...string) string {
 	t.Helper()
-	program := filepath.Join(t.TempDir(), filepath.Base(pkg))
+	root, err := filepath.Abs(repoRoot)
+	must(t, err)
+	module, err := filepath.Abs(dir)
+	must(t, err)
+	program := filepath.Join(root, "bin/compat", filepath.Base(module), pkg)
 	args := slices.Concat([]string{"build", "-C", dir, "-ldflags=-s", "-o", program}, flags, []string{pkg})
 	if out, err := goCommand(t, "go", args...).CombinedOutput(); err != nil {
 		t.Fatalf("build %s in %s: %v\n%s", pkg, dir, err, out)

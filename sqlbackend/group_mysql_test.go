@@ -86,7 +86,7 @@ func (d database) testSharedStatementsKeepText(t *testing.T) {
 		"interpolated": open(t, d.url+"&table=interpolated", locker.Config{}),
 		"prepared":     d.onApplicationPool(t, "prepared"),
 	} {
-		d.setFloor(t, table, 0) // without that row, single inserts deadlock
+		check(t, b.CreateFloor(t.Context())) // without that row, single inserts deadlock
 		rows := table + " WHERE LENGTH(lock_key) > 0"
 		leases, reqs := make([]locker.Lease, len(texts)), requests(texts...)
 		for i, text := range texts {

@@ -51,6 +51,7 @@ func (r Row) Verify(t *testing.T, open func() Subject) {
 	var trials []func()
 	add := func(name string, silent bool, want span, run func(trial, context.Context) error) {
 		if want == (span{}) {
+			t.Run(name, func(t *testing.T) { t.Skip("the call takes a minute, so the backend tests it in fake time") })
 			return
 		}
 		s := open()

@@ -63,10 +63,11 @@ func TestOutages(t *testing.T) {
 		}
 		s := backend.start(t)
 		for name, play := range outages {
-			if name == "refusal" && backend.name == "postgres-table" {
-				continue // no version waits for it, so its calls succeed only if the machine delays them
-			}
 			name = "outage/" + backend.name + "/" + name
+			if name == "outage/postgres-table/refusal" {
+				t.Run(name, func(t *testing.T) { t.Skip("no version waits for it, so calls succeed only by chance") })
+				continue
+			}
 			for _, v := range versions {
 				callers[name] = append(callers[name], newCaller(t, v, s, play))
 			}

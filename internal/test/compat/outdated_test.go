@@ -51,7 +51,7 @@ var (
 		reason:  "an endpoint causes a warning once it has refused or been silent for a second, and no longer after 0.1 s",
 	}
 	probes = excuse{
-		failure: `^reads were sent at \[0s 3s 6s( 9s)+( 12s)*\],`,
+		failure: `^reads were sent at \[0s 3s 6s( 9s){1,2}( 12s){0,2}\],`,
 		reason:  "an outage's probe also reads once the pause has ended, because a running call may leave before its reply",
 	}
 	failedDial = excuse{

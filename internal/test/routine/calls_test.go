@@ -20,9 +20,9 @@ type call struct {
 	costly bool
 }
 
-func (c call) applies(e event) bool {
+func (c call) applies(d *deployment, e event) bool {
 	unknowable := c.needsReply && e.losesReply
-	return !unknowable && (e.thorough || !c.costly)
+	return !unknowable && c.name != d.lacks && (e.thorough || !c.costly)
 }
 
 var calls = []call{

@@ -5,7 +5,7 @@
 // events_test.go, and the calls that must get through them are in calls_test.go.
 //
 // With TLS it plays only the events that a client then notices differently, unless you pass -all-with-tls.
-// With -v, each scene that is left out shows as a skip.
+// With -v, TestRoutineEvents shows each scene that it leaves out as a skip.
 //
 // Kubernetes and S3 get the events of the network from the conformance checks named routine-*.
 package routine

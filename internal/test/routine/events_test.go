@@ -27,7 +27,7 @@ type event struct {
 type action struct {
 	play func(*scene)
 	once bool
-	// keepsLocks means that the servers lose no data, so the event's frees excuses nothing.
+	// keepsLocks means that the servers lose no data, so locks must survive in spite of event.frees.
 	keepsLocks bool
 }
 

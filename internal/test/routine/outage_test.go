@@ -26,15 +26,16 @@ func TestOutageEndsCalls(t *testing.T) {
 	servertest.Long(t)
 	var all sync.WaitGroup
 	for _, b := range backends {
-		if outageRows[b.name] != "" {
-			all.Go(func() { t.Run(b.name, func(t *testing.T) { playOutages(t, b) }) })
-		}
+		all.Go(func() { t.Run(b.name, func(t *testing.T) { playOutages(t, b) }) })
 	}
 	all.Wait()
 }
 
 func playOutages(t *testing.T, b backend) {
 	t.Helper()
+	if outageRows[b.name] == "" {
+		t.Skip("the manual gives no times of its own for this deployment")
+	}
 	d := b.start(t, false)
 	d.openRival(t)
 	var networks []*network

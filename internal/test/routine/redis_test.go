@@ -298,6 +298,7 @@ func startRedlock(t *testing.T, useTLS bool) *deployment {
 		scheme = "redlocks://"
 	}
 	d := r.deployment(t, scheme+strings.Join(addrsOf(r.members), ","))
+	d.lacks = "WriteRecord"
 	d.endpoint, d.failing = first.Addr, startFailing(t, first)
 	if !useTLS {
 		d.reject = rejectAsLoading

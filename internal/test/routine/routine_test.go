@@ -47,6 +47,8 @@ type deployment struct {
 	// forSlowServer returns a copy with the settings that the manual gives for replies that take seconds. It may be nil.
 	forSlowServer func() *deployment
 
+	lacks string // the name of a call that the backend does not support
+
 	endpoint string // the address of a server that the others can stand in for
 	failing  string // the address of a server that answers only with errors
 	// behindEndpoint is where endpoint leads if it is only a name, as of one of two load balancers.

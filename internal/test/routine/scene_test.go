@@ -71,7 +71,7 @@ func play(t *testing.T, subj subject, e event, a action) error {
 		leave()
 	}
 	for _, c := range calls {
-		if c.applies(e) {
+		if c.applies(s.deployment, e) {
 			errs = append(errs, s.judge(c.name, c.run(s, s.keys+c.name, event)))
 			s.net.afflictNext(noFault)
 		}
@@ -123,7 +123,7 @@ func (s *scene) open() (app ownClient, err error) {
 // judge returns err unless the backend's capabilities excuse it.
 func (s *scene) judge(what string, err error) error {
 	lost := errors.Is(err, locker.ErrLost) || errors.Is(err, locker.ErrStaleToken)
-	if err == nil || errors.Is(err, errors.ErrUnsupported) || lost && s.mayLose {
+	if err == nil || lost && s.mayLose {
 		return nil
 	}
 	return fmt.Errorf("%s: %w", what, err)

@@ -95,6 +95,7 @@ func startAdvisory(t *testing.T, useTLS bool) *deployment {
 	t.Helper()
 	p := startPostgres(t, useTLS)
 	p.urlTimesOut, p.ownTimesOut = true, true
+	p.lacks = "List"
 	p.onOwnClient = func(t *testing.T, dial dialFunc) (ownClient, error) {
 		t.Helper()
 		b, err := pgbackend.New(t.Context(), pgxConfig(t, p.url, dial), pgbackend.Options{BeforeConnect: pgbackend.ConnectHookFunc(p.logIn)})

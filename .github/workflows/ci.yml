@@ -40,8 +40,11 @@ jobs:
           cache: false # the stages build different things, but would share one cache entry
       - name: Remove the runner's MySQL, whose data would keep MariaDB from starting
         run: |
-          sudo apt-get purge -q -y '^mysql-(server|client)'
+          sudo apt-get update -q
+          sudo DEBIAN_FRONTEND=noninteractive apt-get purge -q -y '^mysql-(server|client)'
           sudo rm -rf /var/lib/mysql
+      - name: Allow user namespaces, which some tests and the image builds need
+        run: sudo sysctl -w kernel.apparmor_restrict_unprivileged_userns=0
       - run: .ci/run ${{ matrix.stage }}
 
   portable:

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/locker/locker"
+	"github.com/locker/locker/internal/faketime"
 	"github.com/locker/locker/membackend"
 )
 
@@ -96,7 +97,10 @@ func TestCompensationIsForDoAlone(t *testing.T) {
 
 func options(opts ...locker.Option) []locker.Option { return opts }
 
-func TestGoodOptionsAtTheirLimits(t *testing.T) {
+// On a real clock, a busy machine could use up MinTTL.
+func TestGoodOptionsAtTheirLimits(t *testing.T) { faketime.Test(t, testGoodOptionsAtTheirLimits) }
+
+func testGoodOptionsAtTheirLimits(t *testing.T) {
 	_, client := setup(t)
 	for _, opts := range [][]locker.Option{
 		options(locker.WithTTL(locker.MinTTL)),

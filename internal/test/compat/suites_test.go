@@ -115,8 +115,9 @@ func blackBoxTests(t *testing.T, dir string) []string {
 
 // A testResult is the result of a top-level test or example.
 type testResult struct {
-	failed bool
-	output string
+	failed   bool
+	output   string
+	failures string // the output without that of the subtests that passed or were skipped
 }
 
 // runSuites runs the tests of the standard tier that match pattern. It returns the results by names such as
@@ -136,6 +137,7 @@ func runSuites(t *testing.T, overlay, pattern string, packages []string) map[str
 	cmd.Stderr = t.Output()
 	out, _ := cmd.Output() // the events say what failed
 	running, other := make(map[string]bool), new(strings.Builder)
+	ownOutput := make(map[string]string) // of each test and subtest
 	for lines := json.NewDecoder(bufio.NewReader(bytes.NewReader(out))); lines.More(); {
 		var event struct{ Action, Package, Test, Output string }
 		must(t, lines.Decode(&event))
@@ -147,7 +149,14 @@ func runSuites(t *testing.T, overlay, pattern string, packages []string) map[str
 		case top == "":
 			other.WriteString(event.Output)
 		default:
-			results[name] = testResult{result.failed || event.Action == "fail", result.output + event.Output}
+			result.output += event.Output
+			fullName := event.Package + "." + event.Test
+			ownOutput[fullName] += event.Output
+			if event.Action == "fail" {
+				result.failed = true
+				result.failures += ownOutput[fullName]
+			}
+			results[name] = result
 			if event.Test == top && event.Action != "output" {
 				running[name] = !slices.Contains([]string{"pass", "fail", "skip"}, event.Action)
 			}
@@ -170,7 +179,7 @@ func (r *release) judgeSuites(t *testing.T, results map[string]testResult) {
 		result := results[name]
 		switch excuse, listed := outdated[r][name]; {
 		case !result.failed:
-		case listed && excuse.covers(result.output):
+		case listed && excuse.covers(result.failures):
 			t.Logf("%s: %s", name, excuse.reason)
 		default:
 			t.Errorf("%s fails on the working tree:\n%s", name, result.output)

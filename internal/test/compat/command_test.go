@@ -16,6 +16,7 @@ import (
 	"regexp"
 	"runtime"
 	"slices"
+	"strconv"
 	"strings"
 	"testing"
 	"time"
@@ -44,22 +45,24 @@ func TestCommand(t *testing.T) {
 	current := build(t, repoRoot, "./cmd/locker")
 	invocations := append(fixedInvocations(), generateInvocations(*seed, 250)...)
 
-	// An invocation needs its servers to itself, so each half has its own.
-	var first, second []change
-	middle := len(invocations) / 2
-	t.Run("halves", func(t *testing.T) {
-		t.Run("first", func(t *testing.T) {
-			t.Parallel()
-			first = newWorld(t).compare(programs, current, invocations[:middle])
-		})
-		t.Run("second", func(t *testing.T) {
-			t.Parallel()
-			second = newWorld(t).compare(programs, current, invocations[middle:])
-		})
+	// An invocation needs its servers to itself, so each part has its own.
+	const parts = 4
+	var changes [parts][]change
+	t.Run("parts", func(t *testing.T) {
+		for part := range parts {
+			t.Run(strconv.Itoa(part), func(t *testing.T) {
+				t.Parallel()
+				var share []invocation // interleaved, so that the parts take about as long
+				for i := part; i < len(invocations); i += parts {
+					share = append(share, invocations[i])
+				}
+				changes[part] = newWorld(t).compare(programs, current, share)
+			})
+		}
 	})
 
 	used := make(map[string]int)
-	for _, c := range slices.Concat(first, second) {
+	for _, c := range slices.Concat(changes[:]...) {
 		i := slices.IndexFunc(intended, func(rule rule) bool { return rule.covers(c) })
 		if i < 0 {
 			t.Errorf("%v\ndiffers from %s in %s\nstderr then: %q\nstderr now:  %q",

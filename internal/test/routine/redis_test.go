@@ -8,6 +8,7 @@ import (
 	"errors"
 	"net"
 	"net/url"
+	"strconv"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -278,14 +279,27 @@ func startCluster(t *testing.T, useTLS bool) *deployment {
 		b, err := redisbackend.New(t.Context(), client, redisbackend.Options{})
 		return ownClient{Locker: b}, err
 	}
+	next := 0 // a member that has just been elected cannot hand over again at once
 	d.switchover = action{once: true, keepsLocks: true, play: func(s *scene) {
-		slot, err := cluster.SlotOf(s.ctx, s.heldKey())
-		servertest.Must(s.t, err)
-		primary, err := cluster.Owner(s.ctx, slot)
-		servertest.Must(s.t, err)
-		servertest.Must(s.t, cluster.Failover(s.ctx, primary))
+		switchOver := func() { servertest.Must(s.t, cluster.Failover(s.ctx, next)) }
+		report(s.t, extend(s, s.keyOn(cluster, next), switchOver))
+		next++
 	}}
 	return d
+}
+
+// keyOn returns a key that a primary of the cluster serves.
+func (s *scene) keyOn(cluster *servertest.RedisCluster, primary int) string {
+	for i := 0; ; i++ {
+		key := s.keys + strconv.Itoa(i)
+		slot, err := cluster.SlotOf(s.ctx, key)
+		servertest.Must(s.t, err)
+		owner, err := cluster.Owner(s.ctx, slot)
+		servertest.Must(s.t, err)
+		if owner == primary {
+			return key
+		}
+	}
 }
 
 func startRedlock(t *testing.T, useTLS bool) *deployment {

@@ -135,11 +135,8 @@ func (s *scene) holdTwo() (*locker.Lock, error) {
 	if _, err := s.client.Acquire(s.ctx, s.neighbor); err != nil {
 		return nil, err
 	}
-	return s.client.Acquire(s.ctx, s.heldKey())
+	return s.client.Acquire(s.ctx, s.keys+"held")
 }
-
-// heldKey is the key of the lock that must survive the event.
-func (s *scene) heldKey() string { return s.keys + "held" }
 
 // fillPool leaves several idle connections, so that one repeat is not enough to get past them.
 func (s *scene) fillPool() error {

@@ -172,7 +172,9 @@ func startMariaDBTable(t *testing.T, useTLS bool) *deployment {
 	}
 	d.forSlowServer = func() *deployment {
 		tuned := *d
-		tuned.url += "&timeout=10s"
+		// The scene keeps only this many connections busy. The watchdog would close an idle one, and an
+		// acquire that has to log in at that speed takes about as long as it may.
+		tuned.url += "&timeout=10s&max_conns=6"
 		tuned.onOwnClient = onMySQLPool(source+"&interpolateParams=true", &current)
 		return &tuned
 	}

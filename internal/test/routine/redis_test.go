@@ -279,11 +279,12 @@ func startCluster(t *testing.T, useTLS bool) *deployment {
 		b, err := redisbackend.New(t.Context(), client, redisbackend.Options{})
 		return ownClient{Locker: b}, err
 	}
-	next := 0 // a member that has just been elected cannot hand over again at once
+	next := 0 // each switchover takes another primary, because one that was just elected cannot hand over yet
 	d.switchover = action{once: true, keepsLocks: true, play: func(s *scene) {
-		switchOver := func() { servertest.Must(s.t, cluster.Failover(s.ctx, next)) }
-		report(s.t, extend(s, s.keyOn(cluster, next), switchOver))
+		primary := next
 		next++
+		switchOver := func() { servertest.Must(s.t, cluster.Failover(s.ctx, primary)) }
+		report(s.t, extend(s, s.keyOn(cluster, primary), switchOver))
 	}}
 	return d
 }

@@ -1,10 +1,12 @@
 package routine
 
 import (
+	"bytes"
 	"cmp"
 	"context"
 	"net"
 	"sync"
+	"sync/atomic"
 	"syscall"
 	"testing"
 	"time"
@@ -28,6 +30,8 @@ const (
 	nowhere    = "nowhere" // a route that refuses connections
 	// latency makes concurrent calls overlap, so that pools open several connections.
 	latency = time.Millisecond
+	// statementTag starts every statement of sqlbackend.
+	statementTag = "/* locker "
 )
 
 // network carries one client's connections. Unlike conformance.Network, it tells the servers apart,
@@ -45,12 +49,15 @@ type network struct {
 	next   fault             // of the next request on any connection
 	resume time.Time         // requests are held back until then
 	lag    time.Duration     // of every reply
+
+	quickLogins bool // a link has no lag before its first statementTag
 }
 
 // link joins a connection from the client to one to the server.
 type link struct {
 	addr           string // as the client knows it
 	client, server *net.TCPConn
+	sentStatement  atomic.Bool // a request has had statementTag
 }
 
 func newNetwork(t *testing.T, d *deployment) *network {
@@ -135,6 +142,9 @@ func (n *network) pumpRequests(l *link) {
 		if err != nil {
 			return
 		}
+		if bytes.Contains(buffer[:size], []byte(statementTag)) {
+			l.sentStatement.Store(true)
+		}
 		n.request(l, buffer[:size])
 	}
 }
@@ -142,7 +152,8 @@ func (n *network) pumpRequests(l *link) {
 // pumpReplies does the same for the server.
 func (n *network) pumpReplies(l *link) {
 	defer n.end(l)
-	servertest.Lag(l.server, n.currentLag, func(data []byte) { n.reply(l, data) })
+	lag := func() time.Duration { return n.lagOf(l) }
+	servertest.Lag(l.server, lag, func(data []byte) { n.reply(l, data) })
 }
 
 // end closes a link of which one end has closed.
@@ -245,9 +256,19 @@ func (n *network) slow(d time.Duration) {
 	n.lag = d
 }
 
-func (n *network) currentLag() time.Duration {
+// speedUpLogins exempts logins from slow. It works only for a table, and without TLS.
+func (n *network) speedUpLogins() {
 	n.mu.Lock()
 	defer n.mu.Unlock()
+	n.quickLogins = true
+}
+
+func (n *network) lagOf(l *link) time.Duration {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	if n.quickLogins && !l.sentStatement.Load() {
+		return 0
+	}
 	return n.lag
 }
 

@@ -44,7 +44,8 @@ type deployment struct {
 	rivalNet *network
 	// onOwnClient builds the backend as an application does that has a client already.
 	onOwnClient func(t *testing.T, dial dialFunc) (ownClient, error)
-	// forSlowServer returns a copy with the settings that the manual gives for replies that take seconds. It may be nil.
+	// forSlowServer returns a copy with the settings that the manual gives for replies that take seconds.
+	// Only tables have it.
 	forSlowServer func() *deployment
 
 	lacks string // the name of a call that the backend does not support

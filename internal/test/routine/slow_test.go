@@ -14,13 +14,6 @@ import (
 	"github.com/locker/locker/internal/servertest"
 )
 
-// departures are the scenes in which callers give up on a server that still serves.
-var departures = map[string]func(*scene) error{
-	"patient-beside-impatient": (*scene).patientBesideImpatient,
-	"leaving-a-slow-server":    (*scene).leaveSlowServer,
-	"leaving-a-pause":          (*scene).leavePause,
-}
-
 // The test is not parallel, because starting all servers at once could make other tests time out.
 func TestCallersThatGiveUp(t *testing.T) {
 	servertest.Long(t)
@@ -31,16 +24,14 @@ func TestCallersThatGiveUp(t *testing.T) {
 	all.Wait()
 }
 
+// playDepartures plays the scenes in which callers give up on a server that still serves.
 func playDepartures(t *testing.T, b backend) {
 	t.Helper()
 	d := b.start(t, false)
 	d.openRival(t)
 	var all sync.WaitGroup
-	for name, play := range departures {
-		for _, subj := range []subject{{d, "url", false}, {d, "own-client", true}} {
-			if name == "patient-beside-impatient" && d.forSlowServer != nil {
-				subj.deployment = d.forSlowServer()
-			}
+	start := func(name string, on *deployment, play func(*scene) error) {
+		for _, subj := range []subject{{on, "url", false}, {on, "own-client", true}} {
 			all.Go(func() {
 				t.Run(subj.name+"/"+name, func(t *testing.T) {
 					leave := takeTurn()
@@ -53,8 +44,18 @@ func playDepartures(t *testing.T, b backend) {
 			})
 		}
 	}
+	tuned := d
+	if d.isTable() {
+		tuned = d.forSlowServer()
+		start("slow-login", tuned, (*scene).logInSlowly)
+	}
+	start("patient-beside-impatient", tuned, (*scene).patientBesideImpatient)
+	start("leaving-a-slow-server", d, (*scene).leaveSlowServer)
+	start("leaving-a-pause", d, (*scene).leavePause)
 	all.Wait()
 }
+
+func (d *deployment) isTable() bool { return d.forSlowServer != nil }
 
 // outlivesScene is a TTL that hides no key that was left locked.
 var outlivesScene = locker.WithTTL(2 * sceneTimeout)
@@ -95,12 +96,15 @@ const lateReply = 1800 * time.Millisecond
 func (s *scene) patientBesideImpatient() error {
 	s.net.slow(lateReply)
 	defer s.net.slow(0)
-	// These calls also keep a table's connections busy. Its watchdog would close idle ones, and a login
-	// at this speed can exceed the limit for connecting.
 	defer s.every(300*time.Millisecond, func(key string) {
 		_ = s.client.Do(s.ctx, key, idle, locker.WithWait(time.Second)) // it is meant to fail
 	})()
 	sleep(s.ctx, outage.Pause+2*time.Second)
+	if s.isTable() {
+		// The watchdog can close a connection between any two statements. As the manual says, an acquire's
+		// 10 s may not be enough for a slow login as well. logInSlowly tries that by itself.
+		s.net.speedUpLogins()
+	}
 
 	errs := make([]error, 3)
 	var calls sync.WaitGroup
@@ -114,6 +118,15 @@ func (s *scene) patientBesideImpatient() error {
 	}
 	calls.Wait()
 	return errors.Join(errs...)
+}
+
+// logInSlowly makes a call of one statement that needs a new connection.
+func (s *scene) logInSlowly() error {
+	s.net.slow(lateReply)
+	defer s.net.slow(0)
+	s.net.hangUp(anyAddress)
+	_, err := s.client.Inspect(s.ctx, s.keys+"free")
+	return err
 }
 
 func (s *scene) leaveSlowServer() error {

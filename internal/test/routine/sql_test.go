@@ -91,6 +91,9 @@ func pgxConfig(t *testing.T, rawURL string, dial dialFunc) *pgx.ConnConfig {
 	return config
 }
 
+// noPing saves the round trip with which pgx checks a connection before it reuses it.
+var noPing = stdlib.OptionShouldPing(func(context.Context, stdlib.ShouldPingParams) bool { return false })
+
 func startAdvisory(t *testing.T, useTLS bool) *deployment {
 	t.Helper()
 	p := startPostgres(t, useTLS)
@@ -111,18 +114,13 @@ func startPostgresTable(t *testing.T, useTLS bool) *deployment {
 	p.url = tableURL(driverURL)
 	p.block = lockRow(p.admin, "$1")
 	p.switchover.keepsLocks = true // unlike an advisory lock, a row outlives its session
-	p.onOwnClient = func(t *testing.T, dial dialFunc) (ownClient, error) {
-		t.Helper()
-		return onDB(t, stdlib.OpenDB(*pgxConfig(t, driverURL, dial), stdlib.OptionBeforeConnect(p.logIn)), sqlbackend.Postgres)
-	}
+	p.onOwnClient = onPgxPool(driverURL, stdlib.OptionBeforeConnect(p.logIn))
 	p.forSlowServer = func() *deployment {
 		tuned := *p.deployment
-		tuned.onOwnClient = func(t *testing.T, dial dialFunc) (ownClient, error) {
-			t.Helper()
-			config := pgxConfig(t, driverURL+"&default_query_exec_mode=exec", dial)
-			noPing := stdlib.OptionShouldPing(func(context.Context, stdlib.ShouldPingParams) bool { return false })
-			return onDB(t, stdlib.OpenDB(*config, stdlib.OptionBeforeConnect(p.logIn), noPing), sqlbackend.Postgres)
-		}
+		// A login takes longer than the 2 s that each of two hosts gets. And a call that happens to prepare
+		// its statement needs up to three more round trips.
+		tuned.url += "&connect_timeout=6&default_query_exec_mode=exec"
+		tuned.onOwnClient = onPgxPool(driverURL+"&default_query_exec_mode=exec", stdlib.OptionBeforeConnect(p.logIn), noPing)
 		return &tuned
 	}
 	return p.deployment
@@ -132,15 +130,25 @@ func startPgBouncerTable(t *testing.T, _ bool) *deployment {
 	t.Helper()
 	p := startPostgres(t, false)
 	pooler := servertest.PgBouncer(t, p.server, "transaction", "max_client_conn = 1000")
-	return &deployment{
+	driverURL := pooler.URL + "&default_query_exec_mode=exec"
+	d := &deployment{
 		outlastsPause: true,
 
 		url: tableURL(pooler.URL), block: lockRow(p.admin, "$1"), reload: p.reload,
-		onOwnClient: func(t *testing.T, dial dialFunc) (ownClient, error) {
-			t.Helper()
-			config := pgxConfig(t, pooler.URL+"&default_query_exec_mode=exec", dial)
-			return onDB(t, stdlib.OpenDB(*config), sqlbackend.Postgres)
-		},
+		onOwnClient: onPgxPool(driverURL),
+	}
+	d.forSlowServer = func() *deployment {
+		tuned := *d
+		tuned.onOwnClient = onPgxPool(driverURL, noPing)
+		return &tuned
+	}
+	return d
+}
+
+func onPgxPool(driverURL string, opts ...stdlib.OptionOpenDB) func(*testing.T, dialFunc) (ownClient, error) {
+	return func(t *testing.T, dial dialFunc) (ownClient, error) {
+		t.Helper()
+		return onDB(t, stdlib.OpenDB(*pgxConfig(t, driverURL, dial), opts...), sqlbackend.Postgres)
 	}
 }
 
@@ -172,9 +180,7 @@ func startMariaDBTable(t *testing.T, useTLS bool) *deployment {
 	}
 	d.forSlowServer = func() *deployment {
 		tuned := *d
-		// The scene keeps only this many connections busy. The watchdog would close an idle one, and an
-		// acquire that has to log in at that speed takes about as long as it may.
-		tuned.url += "&timeout=10s&max_conns=6"
+		tuned.url += "&timeout=10s"
 		tuned.onOwnClient = onMySQLPool(source+"&interpolateParams=true", &current)
 		return &tuned
 	}

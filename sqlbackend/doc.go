@@ -77,6 +77,11 @@
 //   - Groups cannot deadlock. Only PostgreSQL's grants wait for rows: for those that were missing, in
 //     key order, and for at most 100 ms each. Checks: TestGroups, TestSharedStatements.
 //
+// With synchronous replication, the primary has each commit before a replica does:
+//
+//   - A read can see such a commit. So a grant or a claim whose reply was lost counts only once the server
+//     has acknowledged another write that changes its row. Checks: TestCommitThatNoReplicaHas.
+//
 // A server can be demoted, and an application can change its own pool's sessions, at any time:
 //
 //   - Every read of a lock checks that the server is the writable primary. Checks:

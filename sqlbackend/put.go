@@ -49,7 +49,7 @@ func (s *store) Put(ctx context.Context, key string, old casbackend.Version, rec
 	case errors.Is(err, errAlone):
 		err = s.putAlone(ctx, w)
 	case errors.Is(err, errInDoubt):
-		err = s.settlePut(ctx, w)
+		return s.settlePut(ctx, w)
 	}
 	return w.version, err
 }
@@ -68,26 +68,39 @@ func (s *store) putInGroup(ctx context.Context, w write) error {
 
 // settlePut finishes a write that a group may have made. A repeat expects the same version, so at most
 // one statement writes. casbackend could settle it too, but its budget for repeats is smaller than a group.
-func (s *store) settlePut(ctx context.Context, w write) error {
+func (s *store) settlePut(ctx context.Context, w write) (casbackend.Version, error) {
 	if s.groupsReads() { // a write for each member would crowd out other calls
 		if s.isStored(ctx, w) {
-			return nil
+			return s.confirm(ctx, w)
 		}
 		if err := s.putInGroup(ctx, w); err == nil { // an error would say nothing of the first statement
-			return nil
+			return w.version, nil
 		}
 	}
 	err := s.putAlone(ctx, w)
 	switch {
 	case errors.Is(err, casbackend.ErrConflict):
 		if s.isStored(ctx, w) {
-			return nil
+			return s.confirm(ctx, w)
 		}
-		return errUnconfirmed
+		return "", errUnconfirmed
 	case errors.Is(err, locker.ErrRefused): // which is true only of the repeat
-		return errUnconfirmed
+		return "", errUnconfirmed
 	}
-	return err
+	return w.version, err
+}
+
+// confirm finishes a write that only a read has found. A read can see a commit that no replica has, so
+// a grant is written again. A release needs no more: if a failover loses it, the lease expires.
+func (s *store) confirm(ctx context.Context, w write) (casbackend.Version, error) {
+	if w.TTL == 0 {
+		return w.version, nil
+	}
+	again := newWrite(w.key, w.version, w.Record)
+	if err := s.putAlone(ctx, again); err != nil {
+		return "", errUnconfirmed // and never a conflict or a refusal, because w has been written
+	}
+	return again.version, nil
 }
 
 // isStored reports whether a read finds the row as w has written it.

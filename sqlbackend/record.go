@@ -63,6 +63,7 @@ func (s *statements) recordStatements() recordSQL {
 }
 
 // mysqlRecords has a random version, because MySQL does not count a row that a write leaves unchanged.
+// Nor does such a write wait for a replica.
 func mysqlRecords(table, mayWrite string) pgrecord.Statements {
 	const row = ` WHERE scope = ? AND lock_key = ?`
 	write := `UPDATE ` + table + ` SET version = ?, seq = ?, value = COALESCE(?, X'')` + row + ` AND token = ? AND seq `
@@ -78,7 +79,8 @@ func mysqlRecords(table, mayWrite string) pgrecord.Statements {
 ) ENGINE=InnoDB`,
 		Claim: `INSERT INTO ` + table + ` (scope, lock_key, version, token, seq, value)
 			SELECT ?, ?, X'', ?, 0, X'' FROM DUAL WHERE ` + mayWrite + `
-			ON DUPLICATE KEY UPDATE seq = CASE WHEN token < ? THEN 0 ELSE seq END, token = GREATEST(token, ?)`,
+			ON DUPLICATE KEY UPDATE version = ?,
+				seq = CASE WHEN token < ? THEN 0 ELSE seq END, token = GREATEST(token, ?)`,
 		Write:   write + `<= ?`,
 		WriteTx: write + `< ?`,
 		Read:    `SELECT token, seq, value FROM ` + table + row,
@@ -115,7 +117,7 @@ func (s *store) ClaimRecord(ctx context.Context, key string, token uint64) (lock
 		if s.sql.postgres {
 			return c.record(key, s.records.Claim, s.sql.name, []byte(key), int64(token))
 		}
-		if _, err := c.exec(s.records.Claim, s.sql.name, []byte(key), int64(token), int64(token), int64(token)); err != nil {
+		if _, err := c.exec(s.records.Claim, s.sql.name, []byte(key), int64(token), rand.Text(), int64(token), int64(token)); err != nil {
 			return locker.Record{}, err
 		}
 		rec, err := c.record(key, s.records.Read, s.sql.name, []byte(key))

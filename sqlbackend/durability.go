@@ -2,6 +2,7 @@ package sqlbackend
 
 import (
 	"context"
+	"errors"
 	"log/slog"
 	"slices"
 	"strings"
@@ -46,9 +47,25 @@ func (s settings) followsDefault() bool {
 
 // stopWaitingForStandby ends the waits for a standby of the statements that start with $1, if the default
 // no longer asks for one. A reload does not end them, so they would keep their places and their rows.
-// They have already committed on this server, and succeed.
+// They have already committed on this server, and are repeated at the lower level.
 const stopWaitingForStandby = `SELECT pg_cancel_backend(pid) FROM pg_stat_activity
 	WHERE wait_event = 'SyncRep' AND strpos(query, $1) = 1 AND ` + useDefaultLevel + ` IN ('local', 'off')`
+
+var errCanceledWait = errors.New("the commit's wait for a synchronous standby was canceled")
+
+// waitReporter is a connection that sees the server's warnings, which database/sql hides.
+type waitReporter interface{ TakeCanceledWait() bool }
+
+// checkAcknowledged returns an error if the statement that has just succeeded may have been canceled.
+// PostgreSQL then stops waiting for its standby, and reports success with only a warning.
+func (s session) checkAcknowledged() error {
+	canceled := false
+	withDriverConn(s.conn, func(c waitReporter) { canceled = c.TakeCanceledWait() })
+	if canceled {
+		return errCanceledWait
+	}
+	return s.ctx.Err() // when it ends, some drivers cancel the statement and return its result
+}
 
 // lowDefault selects true if a level that risks locks does not come from the server's configuration.
 // The level is $1, either off or local.

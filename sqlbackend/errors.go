@@ -141,7 +141,7 @@ func classify(err error) sqlerr.Kind {
 		return sqlerr.Other
 	case errors.Is(err, errReadOnly):
 		return sqlerr.ReadOnly
-	case errors.Is(err, errDead), strings.HasSuffix(err.Error(), "invalid connection"):
+	case errors.Is(err, errDead), errors.Is(err, errCanceledWait), strings.HasSuffix(err.Error(), "invalid connection"):
 		return sqlerr.Disconnected
 	case mysqlNumber(err) != "" && maxScaleOutage.MatchString(err.Error()):
 		return sqlerr.Busy

@@ -131,6 +131,9 @@ func (s session) exec(statement string, args ...any) (changed int64, err error) 
 	if err != nil {
 		return 0, err
 	}
+	if err := s.checkAcknowledged(); err != nil {
+		return 0, err
+	}
 	return result.RowsAffected()
 }
 
@@ -149,7 +152,10 @@ func (s session) query(scan func(*sql.Rows) error, statement string, args ...any
 			return err
 		}
 	}
-	return rows.Err()
+	if err := rows.Err(); err != nil {
+		return err
+	}
+	return s.checkAcknowledged()
 }
 
 // texts executes a statement and returns its rows as text. NULL is empty.

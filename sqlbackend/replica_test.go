@@ -4,6 +4,12 @@ import (
 	"context"
 	"errors"
 	"testing"
+	"time"
+
+	"github.com/jackc/pgx/v5"
+	"github.com/jackc/pgx/v5/pgconn"
+	"github.com/jackc/pgx/v5/pgconn/ctxwatch"
+	"github.com/jackc/pgx/v5/stdlib"
 
 	"github.com/locker/locker"
 	"github.com/locker/locker/internal/servertest"
@@ -85,4 +91,75 @@ func TestCommitThatNoReplicaHas(t *testing.T) {
 			}
 		})
 	}
+}
+
+// replicaPair is a PostgreSQL primary whose commits wait until its standby has applied them.
+type replicaPair struct{ primary, standby database }
+
+func startReplicaPair(t *testing.T) replicaPair {
+	t.Helper()
+	primary := startPostgres(t, "-c", "synchronous_standby_names=*", "-c", "synchronous_commit=remote_apply")
+	standby, err := servertest.StartStandby(t.Context(), primary.server)
+	check(t, err)
+	t.Cleanup(func() { check(t, standby.Stop()) })
+	return replicaPair{primary: primary, standby: database{DB: openDB(t, "pgx", standby.URL)}}
+}
+
+// wantRepeat stops the standby and starts a write. Once cancel has ended the write's wait, another one
+// must wait, and the call must succeed when the standby resumes.
+func (p replicaPair) wantRepeat(t *testing.T, b *sqlbackend.Backend, w replicatedWrite, cancel func(*testing.T)) {
+	t.Helper()
+	held := w.prepare(t, b)
+	p.standby.exec(t, "SELECT pg_wal_replay_pause()")
+	resume := func() { p.standby.exec(t, "SELECT pg_wal_replay_resume()") }
+	defer resume()
+
+	var latest time.Time
+	anotherWaits := func() bool {
+		previous := latest
+		const query = "SELECT COALESCE(max(query_start), $1) FROM pg_stat_activity WHERE wait_event = 'SyncRep'"
+		check(t, p.primary.QueryRowContext(t.Context(), query, previous).Scan(&latest))
+		return latest.After(previous)
+	}
+	call := start(func() (locker.Lease, error) { return w.call(t.Context(), b, held) })
+	awaitUnfinished(t, call, "the write waits for the standby", anotherWaits)
+	cancel(t)
+	awaitUnfinished(t, call, "another write waits", anotherWaits)
+	resume()
+	wantHeld(t, b, succeed(t, call)...)
+}
+
+func (p replicaPair) cancelWaits(t *testing.T) {
+	t.Helper()
+	p.primary.exec(t, "SELECT pg_cancel_backend(pid) FROM pg_stat_activity WHERE wait_event = 'SyncRep'")
+}
+
+func TestCanceledWaitForStandby(t *testing.T) {
+	t.Parallel()
+	pair := startReplicaPair(t)
+	pooler := tableURL(servertest.PgBouncer(t, pair.primary.server, "transaction"))
+	for route, url := range map[string]string{"Direct": pair.primary.url, "Pooler": pooler} {
+		t.Run(route, func(t *testing.T) {
+			for _, w := range replicatedWrites {
+				t.Run(w.name, func(t *testing.T) {
+					pair.wantRepeat(t, open(t, url+"&table="+route+w.name, locker.Config{}), w, pair.cancelWaits)
+				})
+			}
+		})
+	}
+
+	// With one connection, the watchdog cannot ask the server, and gives the statement up. The driver
+	// then sends a cancel request and returns the statement's result, as lib/pq does.
+	t.Run("ByTheDriver", func(t *testing.T) {
+		servertest.Long(t)
+		config, err := pgx.ParseConfig(pair.primary.server.URL)
+		check(t, err)
+		config.BuildContextWatcherHandler = func(conn *pgconn.PgConn) ctxwatch.Handler {
+			return &pgconn.CancelRequestContextWatcherHandler{Conn: conn, DeadlineDelay: time.Minute}
+		}
+		db := stdlib.OpenDB(*config)
+		defer db.Close()
+		db.SetMaxOpenConns(1)
+		pair.wantRepeat(t, onPool(t, db), replicatedWrite{call: transferLease}, func(*testing.T) {})
+	})
 }

@@ -51,6 +51,7 @@ func newConnector(config pgx.ConnConfig) *connector {
 	c := &connector{netDial: config.DialFunc}
 	c.lifetime, c.cancel = context.WithCancel(context.Background())
 	config.DialFunc = c.dial
+	config.OnNotice = noteCanceledWait
 	inParams := config.RuntimeParams["lock_timeout"] != ""
 	inOptions := strings.Contains(config.RuntimeParams["options"], "lock_timeout")
 	c.limitLockWait = !inParams && !inOptions
@@ -132,11 +133,13 @@ func (c *connector) wrap(conn driver.Conn) driver.Conn {
 	switch {
 	case ok && c.direct.Load():
 		return &preparingConn{
-			batchConn: batchConn{Conn: plain}, number: c.numbered.Add(1), unprepared: &c.unprepared,
+			batchConn: batchConn{noticingConn: noticingConn{plain}}, number: c.numbered.Add(1), unprepared: &c.unprepared,
 			uses: map[string]int{}, names: map[string]string{},
 		}
 	case ok && c.limitLockWait:
-		return &pooledConn{batchConn{Conn: plain}}
+		return &pooledConn{batchConn{noticingConn: noticingConn{plain}}}
+	case ok:
+		return noticingConn{plain}
 	}
 	return conn
 }

@@ -8,7 +8,6 @@ import (
 	"strconv"
 
 	"github.com/jackc/pgx/v5"
-	"github.com/jackc/pgx/v5/stdlib"
 
 	"github.com/locker/locker/sqlbackend/internal/opener"
 )
@@ -19,7 +18,7 @@ type pooledConn struct{ batchConn }
 
 // batchConn is a connection that can send settings together with a statement.
 type batchConn struct {
-	*stdlib.Conn
+	noticingConn
 	readCommitted bool
 }
 

@@ -190,8 +190,7 @@ func (a *acquisition) create(ctx context.Context, missing Entry) error {
 
 // grant writes the lease over version old. On success it updates the lease's Start and State.
 func (b *Backend) grant(ctx context.Context, lease *locker.Lease, old Version) error {
-	start := time.Now()
-	version, err := b.put(ctx, lease.Key, old, recordOf(*lease))
+	version, start, err := b.timedPut(ctx, lease.Key, old, recordOf(*lease))
 	if err == nil {
 		noteWrite(lease, version, start)
 	}

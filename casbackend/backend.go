@@ -204,13 +204,30 @@ func (b *Backend) withAllowance(e Entry) Entry {
 
 // put calls the store's Put and checks the result.
 func (b *Backend) put(ctx context.Context, key string, old Version, rec Record) (Version, error) {
+	version, _, err := b.timedPut(ctx, key, old, rec)
+	return version, err
+}
+
+// timedPutter is a Store whose writes can wait in a queue, which must not use up their TTLs.
+type timedPutter interface {
+	// TimedPut is like Put. It also returns a time that MUST precede the sending of the write.
+	TimedPut(ctx context.Context, key string, old Version, rec Record) (_ Version, start time.Time, _ error)
+}
+
+// timedPut is like put, and also returns the time from which a holder may count the TTL.
+func (b *Backend) timedPut(ctx context.Context, key string, old Version, rec Record) (version Version, start time.Time, err error) {
 	b.wakeCollector()
-	version, err := b.store.Put(ctx, key, old, rec)
+	if store, ok := b.store.(timedPutter); ok {
+		version, start, err = store.TimedPut(ctx, key, old, rec)
+	} else {
+		start = time.Now()
+		version, err = b.store.Put(ctx, key, old, rec)
+	}
 	isNew := version != "" && version != old
 	if err == nil && !isNew {
 		err = violation("Put returned an empty or unchanged version")
 	}
-	return version, err
+	return version, start, err
 }
 
 // attemptTimeout limits a read and the write that is based on it. It frees a waiter from a dead

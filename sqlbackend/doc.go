@@ -26,8 +26,10 @@
 // withdrawal or a transfer may replace, with which token, and how long the clean-up keeps a row.
 //
 // Each statement commits by itself. A key has one row, which gets a new random version with every
-// write. The floor is the token of the row with the empty key, and only rises. The database starts each
-// TTL after the request was sent, so the holder's deadline comes before the expiry.
+// write. The floor is the token of the row with the empty key, and only rises.
+//
+// The holder counts a TTL from before its statement was sent, and the database from the statement's
+// start. So the holder's deadline comes before the expiry. Checks: TestSharedStatements.
 //
 // The writes, each with its condition and the checks that test it:
 //

@@ -23,12 +23,9 @@ func (s *store) groupsReads() bool { return s.sql.access == skipMySQL }
 // uncommitted insert of another transaction would block the whole group, and the rows that it has written.
 func (s *store) groupsInserts() bool { return s.sql.putAccess == failMariaDB }
 
-// fitGroupsToMySQL limits sharing by the server's speed, and queues groups of releases with the single
-// grants. It must be called before the first request.
+// fitGroupsToMySQL limits sharing by the server's speed. It must be called before the first request.
 func (s *store) fitGroupsToMySQL() {
 	s.readGroups.limit = s.readLimit
-	// Ahead of the single grants, a group would never wait long enough to gather members.
-	s.releaseGroups.priority = granting
 
 	// On a slow server, reads go alone, so few writes wait at once. A group would save little, and its
 	// members must queue again if it fails.
@@ -38,14 +35,15 @@ func (s *store) fitGroupsToMySQL() {
 	s.releaseGroups.mustWait = busyButFast
 }
 
-// grantBacklog is about the longest that grants may have to wait for a place.
+// grantBacklog is about how long grants may have to wait for a place, if they are as fast as the latest reply.
 const grantBacklog = 100 * time.Millisecond
 
 // readLimit returns how many keys one statement may read: as many as one place can grant, one by one,
-// within grantBacklog.
+// within grantBacklog. On a slow server, a lost reply would otherwise leave more grants than could be
+// withdrawn in time.
 //
-// So on a slow server, calls queue before their reads. A queue between the read and the write would use
-// up their TTLs, and a lost reply would leave more grants than could be withdrawn in time.
+// It is only an estimate, because commits can be much slower than reads. So no lease depends on it:
+// a grant's TTL starts after its wait, and renewals and releases go first.
 func (s *store) readLimit() int {
 	replyTime := time.Duration(s.pool.replyTime.Load())
 	if replyTime*maxGroup <= grantBacklog {

@@ -5,6 +5,7 @@ import (
 	"crypto/rand"
 	"errors"
 	"fmt"
+	"slices"
 	"strconv"
 	"strings"
 	"testing"
@@ -34,6 +35,7 @@ func TestSharedStatements(t *testing.T) {
 			t.Run("CanceledCaller", d.testCanceledMember)
 			t.Run("LostReply", d.testSharedWritesLoseReply)
 			t.Run("LostRequest", d.testSharedReleaseIsLost)
+			t.Run("Start", d.testTTLStartsWithTheStatement)
 			t.Run("Order", d.testLoserOfARaceGoesFirst)
 			t.Run("OpenTransaction", d.testGroupsInOpenTransaction)
 			t.Run("ReadOnly", d.testSharedWritesOnDemotedPrimary)
@@ -225,6 +227,29 @@ func (d database) testSharedReleaseIsLost(t *testing.T) {
 	wantFree(t, b, "a", "b")
 }
 
+// One shared read queues many grants. However slow the commits, that queue must not use up their TTLs.
+func (d database) testTTLStartsWithTheStatement(t *testing.T) {
+	b := open(t, d.url+"&table=started&max_conns=2", locker.Config{})
+	keys := numberedKeys(8)
+	for _, kind := range []string{"new", "recurring"} {
+		leases := succeed(t, acquireInGroup(t, b, requests(keys...)...)...)
+		slices.SortFunc(leases, func(a, b locker.Lease) int { return a.Start.Compare(b.Start) })
+		var previous time.Time // the server and this test have the same clock
+		for _, lease := range leases {
+			e, err := b.Store().Get(t.Context(), lease.Key)
+			check(t, err)
+			if late := lease.Start.Sub(e.Written); late > time.Microsecond {
+				t.Errorf("the lease of a %s key starts %v after its row's", kind, late)
+			}
+			if kind == "recurring" && lease.Start.Before(previous) {
+				t.Errorf("a lease starts %v before the previous grant was sent", previous.Sub(lease.Start))
+			}
+			previous = e.Written
+			check(t, b.Release(t.Context(), lease))
+		}
+	}
+}
+
 func (d database) testLoserOfARaceGoesFirst(t *testing.T) {
 	ctx, b := t.Context(), open(t, d.url+"&table=queued&max_conns=2", locker.Config{})
 	held := acquire(t, b, "released")
@@ -244,7 +269,7 @@ func (d database) testLoserOfARaceGoesFirst(t *testing.T) {
 	servertest.Eventually(t, "the retry waits", func() bool { return b.Waiting() == 3 })
 	free()
 	succeed(t, grant, release, retry)
-	if got := inSession(t, b, "SELECT GROUP_CONCAT(lock_key ORDER BY written_us) FROM queued"); got != "retried,granted,released" {
+	if got := inSession(t, b, "SELECT GROUP_CONCAT(lock_key ORDER BY written_us) FROM queued"); got != "released,retried,granted" {
 		t.Errorf("the rows were written in the order %s", got)
 	}
 }

@@ -14,7 +14,7 @@ const (
 	renewing   priority = iota
 	writing             // all other writes of locks, except as below
 	recording           // writes of records, which may wait for a caller's transaction
-	granting            // on MySQL, single grants and groups of releases; readLimit keeps this queue short
+	granting            // on MySQL, single grants
 	reading             // reads, and grants in one statement
 	collecting          // clean-up, and Review
 	priorities          // the number of priorities

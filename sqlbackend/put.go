@@ -5,6 +5,7 @@ import (
 	"crypto/rand"
 	"errors"
 	"fmt"
+	"time"
 
 	"github.com/locker/locker"
 	"github.com/locker/locker/casbackend"
@@ -17,10 +18,17 @@ type write struct {
 	casbackend.Record
 	key          string
 	old, version casbackend.Version
+	created      time.Time // before any statement with this write was sent
 }
 
 func newWrite(key string, old casbackend.Version, rec casbackend.Record) write {
-	return write{Record: rec, key: key, old: old, version: casbackend.Version(rand.Text())}
+	return write{Record: rec, key: key, old: old, version: casbackend.Version(rand.Text()), created: time.Now()}
+}
+
+// receipt is the result of a write that has succeeded.
+type receipt struct {
+	version casbackend.Version
+	start   time.Time // before the statement that wrote it was sent
 }
 
 // isInsert reports whether w creates a row.
@@ -43,19 +51,25 @@ func (s *store) priorityOf(ctx context.Context, w write) priority {
 // Put reports a conflict if the statement may not write, or the row is locked. The Get that follows
 // finds the first, and casbackend outlasts the second.
 func (s *store) Put(ctx context.Context, key string, old casbackend.Version, rec casbackend.Record) (casbackend.Version, error) {
+	version, _, err := s.TimedPut(ctx, key, old, rec)
+	return version, err
+}
+
+// TimedPut implements casbackend's internal interface for a store with a queue.
+func (s *store) TimedPut(ctx context.Context, key string, old casbackend.Version, rec casbackend.Record) (casbackend.Version, time.Time, error) {
 	w := newWrite(key, old, rec)
-	err := s.putInGroup(ctx, w)
+	r, err := s.putInGroup(ctx, w)
 	switch {
 	case errors.Is(err, errAlone):
-		err = s.putAlone(ctx, w)
+		r, err = s.putAlone(ctx, w)
 	case errors.Is(err, errInDoubt):
-		return s.settlePut(ctx, w)
+		r, err = s.settlePut(ctx, w)
 	}
-	return w.version, err
+	return r.version, r.start, err
 }
 
 // putInGroup sends a write with others of its kind, if it can. The errors are those of grouper.do.
-func (s *store) putInGroup(ctx context.Context, w write) error {
+func (s *store) putInGroup(ctx context.Context, w write) (receipt, error) {
 	err := errAlone
 	switch {
 	case w.isRelease() && s.groupsReleases():
@@ -63,44 +77,44 @@ func (s *store) putInGroup(ctx context.Context, w write) error {
 	case w.isInsert() && s.groupsInserts():
 		_, err = s.insertGroups.do(ctx, w.key, w)
 	}
-	return err
+	return receipt{version: w.version, start: w.created}, err
 }
 
 // settlePut finishes a write that a group may have made. A repeat expects the same version, so at most
 // one statement writes. casbackend could settle it too, but its budget for repeats is smaller than a group.
-func (s *store) settlePut(ctx context.Context, w write) (casbackend.Version, error) {
+func (s *store) settlePut(ctx context.Context, w write) (receipt, error) {
 	if s.groupsReads() { // a write for each member would crowd out other calls
 		if s.isStored(ctx, w) {
 			return s.confirm(ctx, w)
 		}
-		if err := s.putInGroup(ctx, w); err == nil { // an error would say nothing of the first statement
-			return w.version, nil
+		if r, err := s.putInGroup(ctx, w); err == nil { // an error would say nothing of the first statement
+			return r, nil
 		}
 	}
-	err := s.putAlone(ctx, w)
+	r, err := s.putAlone(ctx, w)
 	switch {
 	case errors.Is(err, casbackend.ErrConflict):
 		if s.isStored(ctx, w) {
 			return s.confirm(ctx, w)
 		}
-		return "", errUnconfirmed
+		return receipt{}, errUnconfirmed
 	case errors.Is(err, locker.ErrRefused): // which is true only of the repeat
-		return "", errUnconfirmed
+		return receipt{}, errUnconfirmed
 	}
-	return w.version, err
+	return r, err
 }
 
 // confirm finishes a write that only a read has found. A read can see a commit that no replica has, so
 // a grant is written again. A release needs no more: if a failover loses it, the lease expires.
-func (s *store) confirm(ctx context.Context, w write) (casbackend.Version, error) {
+func (s *store) confirm(ctx context.Context, w write) (receipt, error) {
 	if w.TTL == 0 {
-		return w.version, nil
+		return receipt{version: w.version, start: w.created}, nil
 	}
-	again := newWrite(w.key, w.version, w.Record)
-	if err := s.putAlone(ctx, again); err != nil {
-		return "", errUnconfirmed // and never a conflict or a refusal, because w has been written
+	r, err := s.putAlone(ctx, newWrite(w.key, w.version, w.Record))
+	if err != nil {
+		return receipt{}, errUnconfirmed // and never a conflict or a refusal, because w has been written
 	}
-	return again.version, nil
+	return r, nil
 }
 
 // isStored reports whether a read finds the row as w has written it.
@@ -110,11 +124,12 @@ func (s *store) isStored(ctx context.Context, w write) bool {
 }
 
 // putAlone sends a write in a statement of its own.
-func (s *store) putAlone(ctx context.Context, w write) error {
+func (s *store) putAlone(ctx context.Context, w write) (receipt, error) {
 	statement, args := s.sql.put(w)
 	priority := s.priorityOf(ctx, w)
 	var unknown bool // an earlier try may have changed the row
-	_, err := trusted(ctx, s, priority, func(c session) (int64, error) {
+	start, err := trusted(ctx, s, priority, func(c session) (time.Time, error) {
+		start := time.Now() // after the wait for a connection, so that it uses up none of the TTL
 		rows, err := c.exec(statement, args...)
 		if !w.isInsert() && s.sql.putAccess.metLockedRow(err) {
 			err = nil // as if it had skipped the row
@@ -131,12 +146,12 @@ func (s *store) putAlone(ctx context.Context, w write) error {
 		if isMySQLInsert && classify(err) == sqlerr.RolledBack {
 			s.createFloor(c)
 		}
-		return rows, err
+		return start, err
 	})
 	if priority == granting && errors.Is(err, casbackend.ErrConflict) {
 		s.lostRace.Add(w.ID)
 	}
-	return s.explain(err)
+	return receipt{version: w.version, start: start}, s.explain(err)
 }
 
 // createFloor gives the floor a row with token 0, which means the same as none. It leaves an existing

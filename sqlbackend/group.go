@@ -18,7 +18,8 @@ import (
 const maxGroup = 64
 
 // slowConnect is how long a group that has a place waits for its connection, besides pool.pingTime. Its
-// members then go alone, because the other connections may be working.
+// members then go alone, because the other connections may be working. While the application's pool is
+// full, the group keeps waiting instead, because each member would have to wait as long.
 const slowConnect = 250 * time.Millisecond
 
 // slowReply is how long the withdrawal of a member that has left waits for the group's reply. On a slow
@@ -180,7 +181,11 @@ func (g *grouper[Request, Reply]) run(ctx context.Context, next *group[Request, 
 	if err != nil {
 		return
 	}
-	giveUp := time.AfterFunc(slowConnect+g.pool.pingTime(), next.cancel)
+	giveUp := time.AfterFunc(slowConnect+g.pool.pingTime(), func() {
+		if g.pool.owned || !isFull(g.pool.db.Stats()) {
+			next.cancel()
+		}
+	})
 	defer giveUp.Stop()
 	replies, sent, err := tryInPlace(ctx, g.pool, place, free, func(c session) (map[string]Reply, error) {
 		giveUp.Stop()

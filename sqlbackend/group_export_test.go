@@ -9,6 +9,9 @@ import (
 // MaxGroup is the most keys in one statement.
 const MaxGroup = maxGroup
 
+// SlowConnect is how long a group waits for a new connection.
+const SlowConnect = slowConnect
+
 // GroupCounts counts the requests that have shared a statement with another.
 type GroupCounts struct{ Grants, Releases atomic.Int64 }
 

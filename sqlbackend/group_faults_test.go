@@ -109,6 +109,21 @@ func (d database) testGroupWithSilentDial(t *testing.T) {
 	wantHeld(t, b, succeed(t, calls...)...)
 }
 
+func (d database) testGroupWaitsForFullPool(t *testing.T) {
+	d.SetMaxOpenConns(1)
+	defer d.SetMaxOpenConns(0)
+	b := d.onApplicationPool(t, "crowded")
+	taken, err := d.Conn(t.Context())
+	check(t, err)
+	calls := acquireInGroup(t, b, requests("a", "b", "c")...)
+	time.Sleep(2 * sqlbackend.SlowConnect) // the application's query
+	if n := b.Gathered(); n != len(calls) {
+		t.Errorf("%d of %d calls are still in their group", n, len(calls))
+	}
+	check(t, taken.Close())
+	wantHeld(t, b, succeed(t, calls...)...)
+}
+
 // A ping that takes no longer than a statement is no reason to break up a group.
 func (d database) testGroupOnSlowServer(t *testing.T) {
 	config, err := pgx.ParseConfig(d.server.URL)

@@ -26,6 +26,7 @@ func TestSharedStatements(t *testing.T) {
 			t.Run("AnyText", d.testSharedStatementsKeepText)
 			t.Run("Reads", d.testSharedRead)
 			t.Run("SlowServer", d.testSlowServerSharesFewerReads)
+			t.Run("FullPool", d.testGroupWaitsForFullPool)
 			t.Run("PartlyWritten", d.testPartlyWrittenGroup)
 			t.Run("Inserts", d.testSharedInsert)
 			t.Run("StaleRelease", d.testSharedReleaseOfLostLock)

@@ -28,6 +28,7 @@ func TestGroups(t *testing.T) {
 	t.Run("RefusedRow", d.testGroupWithRefusedRow)
 	t.Run("FailedCommit", d.testGroupWithFailedCommit)
 	t.Run("SilentDial", d.testGroupWithSilentDial)
+	t.Run("FullPool", d.testGroupWaitsForFullPool)
 	t.Run("SlowServer", d.testGroupOnSlowServer)
 	t.Run("CanceledCaller", d.testCanceledMember)
 	t.Run("WithdrawalInFlight", d.testWithdrawalFromRunningGroup)

@@ -74,8 +74,8 @@
 //     another 3 s, if that release fails, or if an earlier call with their ID holds the key. Checks:
 //     TestGroups, TestSharedStatements, TestDepartedRepeatIsStillWithdrawn.
 //   - If a group's statement fails, the rows that it has returned do not count. If its outcome is
-//     unknown, each member is read, repeated or withdrawn like a single call. Checks: TestGroups,
-//     TestSharedStatements.
+//     unknown, each member is read, repeated or withdrawn like a single call. A release then reports a
+//     loss if its row cannot be a successor's. Checks: TestGroups, TestSharedStatements.
 //   - Groups cannot deadlock. Only PostgreSQL's grants wait for rows: for those that were missing, in
 //     key order, and for at most 100 ms each. Checks: TestGroups, TestSharedStatements.
 //

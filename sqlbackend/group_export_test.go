@@ -2,6 +2,7 @@ package sqlbackend
 
 import (
 	"context"
+	"io"
 	"sync/atomic"
 	"time"
 )
@@ -49,6 +50,20 @@ func (b *Backend) AfterSharedInsert(f func()) {
 	b.store.insertGroups.send = func(c session, writes []write) (map[string]struct{}, error) {
 		defer f()
 		return b.store.sendInsertGroup(c, writes)
+	}
+}
+
+// LoseReleaseReply makes the next group of releases call meanwhile after its statement, and then fail as
+// if the reply were lost. It must be called while no release is running.
+func (b *Backend) LoseReleaseReply(meanwhile func()) {
+	var lost atomic.Bool
+	b.store.releaseGroups.send = func(c session, writes []write) (map[string]struct{}, error) {
+		written, err := b.store.sendReleaseGroup(c, writes)
+		if lost.Swap(true) {
+			return written, err
+		}
+		meanwhile()
+		return nil, io.ErrUnexpectedEOF
 	}
 }
 

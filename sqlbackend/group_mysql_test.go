@@ -36,6 +36,8 @@ func TestSharedStatements(t *testing.T) {
 			t.Run("CanceledCaller", d.testCanceledMember)
 			t.Run("LostReply", d.testSharedWritesLoseReply)
 			t.Run("LostRequest", d.testSharedReleaseIsLost)
+			t.Run("LostLocks", d.testUnansweredReleasesOfLostLocks)
+			t.Run("Successor", d.testUnansweredReleaseWithSuccessor)
 			t.Run("Start", d.testTTLStartsWithTheStatement)
 			t.Run("Order", d.testLoserOfARaceGoesFirst)
 			t.Run("OpenTransaction", d.testGroupsInOpenTransaction)

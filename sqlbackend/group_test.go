@@ -35,6 +35,8 @@ func TestGroups(t *testing.T) {
 	t.Run("DepartedMembers", d.testGroupUndoesDepartedMembers)
 	t.Run("LateStatement", d.testLateGroupIsBarred)
 	t.Run("LostReply", d.testGroupLosesReply)
+	t.Run("LostLocks", d.testUnansweredReleasesOfLostLocks)
+	t.Run("Successor", d.testUnansweredReleaseWithSuccessor)
 	t.Run("Crash", d.testCrashDuringGroup)
 }
 

@@ -7,7 +7,6 @@ import (
 	"fmt"
 	"time"
 
-	"github.com/locker/locker"
 	"github.com/locker/locker/casbackend"
 	"github.com/locker/locker/internal/backend"
 	"github.com/locker/locker/internal/backend/sqlerr"
@@ -78,49 +77,6 @@ func (s *store) putInGroup(ctx context.Context, w write) (receipt, error) {
 		_, err = s.insertGroups.do(ctx, w.key, w)
 	}
 	return receipt{version: w.version, start: w.created}, err
-}
-
-// settlePut finishes a write that a group may have made. A repeat expects the same version, so at most
-// one statement writes. casbackend could settle it too, but its budget for repeats is smaller than a group.
-func (s *store) settlePut(ctx context.Context, w write) (receipt, error) {
-	if s.groupsReads() { // a write for each member would crowd out other calls
-		if s.isStored(ctx, w) {
-			return s.confirm(ctx, w)
-		}
-		if r, err := s.putInGroup(ctx, w); err == nil { // an error would say nothing of the first statement
-			return r, nil
-		}
-	}
-	r, err := s.putAlone(ctx, w)
-	switch {
-	case errors.Is(err, casbackend.ErrConflict):
-		if s.isStored(ctx, w) {
-			return s.confirm(ctx, w)
-		}
-		return receipt{}, errUnconfirmed
-	case errors.Is(err, locker.ErrRefused): // which is true only of the repeat
-		return receipt{}, errUnconfirmed
-	}
-	return r, err
-}
-
-// confirm finishes a write that only a read has found. A read can see a commit that no replica has, so
-// a grant is written again. A release needs no more: if a failover loses it, the lease expires.
-func (s *store) confirm(ctx context.Context, w write) (receipt, error) {
-	if w.TTL == 0 {
-		return receipt{version: w.version, start: w.created}, nil
-	}
-	r, err := s.putAlone(ctx, newWrite(w.key, w.version, w.Record))
-	if err != nil {
-		return receipt{}, errUnconfirmed // and never a conflict or a refusal, because w has been written
-	}
-	return r, nil
-}
-
-// isStored reports whether a read finds the row as w has written it.
-func (s *store) isStored(ctx context.Context, w write) bool {
-	stored, err := s.Get(ctx, w.key)
-	return err == nil && stored.Version == w.version
 }
 
 // putAlone sends a write in a statement of its own.

@@ -1,6 +1,7 @@
 package sqlbackend
 
 import (
+	"cmp"
 	"context"
 	"database/sql"
 	"database/sql/driver"
@@ -11,12 +12,14 @@ import (
 	"github.com/locker/locker/internal/pace"
 )
 
-// maxHiddenRepeats is more than the connections that a pool is likely to have. It ends the repeats if
-// the application's dialer cannot be observed, or its connections cannot be closed.
+// assumedPoolSize is the size of a hiddenPool if the *sql.DB has no limit.
+const assumedPoolSize = 16
+
+// maxHiddenRepeats limits the repeats of all statements together, while none succeeds or is seen to dial.
 const maxHiddenRepeats = 256
 
-// hiddenPool stands for a pool behind the *sql.DB, as with pgx's stdlib.OpenDBFromPool. Its size and its
-// idle connections cannot be seen, so only a dial shows that its stale connections are used up.
+// hiddenPool stands for a pool behind the *sql.DB, as with pgx's stdlib.OpenDBFromPool. Its idle
+// connections cannot be counted, so a statement may try as many as the pool can hold.
 type hiddenPool struct {
 	db        *sql.DB
 	foundIdle atomic.Bool  // db has had an idle connection of its own
@@ -37,7 +40,10 @@ func (h *hiddenPool) likely() bool {
 }
 
 // trace returns the context for one statement's tries. After a connection has failed, mayRepeat reports
-// whether the statement has yet to get a new one, and counts the repeat.
+// whether the pool may have another stale one, and counts the repeat.
+//
+// A dial ends the repeats early, so that a server that stays read-only does not get a pool's worth of
+// logins from every call. The bound does not depend on it: a busy pool or a custom dialer hides it.
 func (h *hiddenPool) trace(ctx context.Context) (_ context.Context, mayRepeat func() bool) {
 	if !h.likely() {
 		return ctx, func() bool { return false }
@@ -48,7 +54,11 @@ func (h *hiddenPool) trace(ctx context.Context) (_ context.Context, mayRepeat fu
 		dialed.Store(true)
 		h.resetRepeats()
 	}})
-	return ctx, func() bool { return !dialed.Load() && h.repeats.Add(1) <= maxHiddenRepeats }
+	untried := cmp.Or(h.db.Stats().MaxOpenConnections, assumedPoolSize)
+	return ctx, func() bool {
+		untried--
+		return untried > 0 && !dialed.Load() && h.repeats.Add(1) <= maxHiddenRepeats
+	}
 }
 
 func (h *hiddenPool) resetRepeats() { h.repeats.Store(0) }

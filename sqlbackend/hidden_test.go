@@ -6,6 +6,7 @@ import (
 	"database/sql/driver"
 	"errors"
 	"fmt"
+	"net"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -88,17 +89,20 @@ func TestPgxPoolAfterSwitchover(t *testing.T) {
 	d := startPostgres(t)
 	plain := func(c driver.Conn) driver.Conn { return c }
 	for name, tt := range map[string]struct {
-		size int
-		wrap func(driver.Conn) driver.Conn
-		opts sqlbackend.Options
+		size  int
+		limit int // of the *sql.DB
+		wrap  func(driver.Conn) driver.Conn
+		opts  sqlbackend.Options
 	}{
-		"large":  {size: 40, wrap: plain},
-		"owned":  {size: 4, wrap: plain, opts: sqlbackend.Options{OwnsDB: true}},
-		"traced": {size: 4, wrap: func(c driver.Conn) driver.Conn { return tracedConn{c} }},
+		"large":        {size: 40, limit: 40, wrap: plain},
+		"unknown size": {size: 16, wrap: plain},
+		"owned":        {size: 4, wrap: plain, opts: sqlbackend.Options{OwnsDB: true}},
+		"traced":       {size: 4, wrap: func(c driver.Conn) driver.Conn { return tracedConn{c} }},
 	} {
 		t.Run(name, func(t *testing.T) {
 			pool := newDemotablePool(t, d, tt.size)
 			b := pool.backend(t, tt.wrap, tt.opts)
+			b.DB().SetMaxOpenConns(tt.limit)
 			held := acquire(t, b, name)
 			pool.demote(t)
 			_, err := b.Extend(t.Context(), held)
@@ -110,6 +114,16 @@ func TestPgxPoolAfterSwitchover(t *testing.T) {
 			acquire(t, b, name+"/next")
 		})
 	}
+	t.Run("larger than assumed", func(t *testing.T) {
+		pool := newDemotablePool(t, d, 40)
+		b := pool.backend(t, plain, sqlbackend.Options{})
+		pool.demote(t)
+		for range 2 {
+			_, err := b.Acquire(t.Context(), request("larger"))
+			wantError(t, err, "read-only")
+		}
+		acquire(t, b, "larger")
+	})
 	t.Run("no primary", func(t *testing.T) {
 		pool := newDemotablePool(t, d, 4)
 		b := pool.backend(t, plain, sqlbackend.Options{})
@@ -121,8 +135,45 @@ func TestPgxPoolAfterSwitchover(t *testing.T) {
 		pool := newDemotablePool(t, d, 4)
 		b := pool.backend(t, func(c driver.Conn) driver.Conn { return opaqueConn{c} }, sqlbackend.Options{})
 		pool.demote(t)
+		for range 20 { // these use up the repeats that all statements share
+			_, err := b.Store().Get(t.Context(), "k")
+			wantError(t, err, "read-only")
+		}
 		wantFewTries(t, pool, b)
 	})
+}
+
+// The backend sees no dial here. Nor does it on a busy pgxpool, where the application makes them all.
+func TestLoginsOnReadOnlyServer(t *testing.T) {
+	t.Parallel()
+	d := startPostgres(t)
+	config, err := pgx.ParseConfig(d.server.URL)
+	check(t, err)
+	config.DialFunc = func(_ context.Context, network, addr string) (net.Conn, error) {
+		return new(net.Dialer).DialContext(t.Context(), network, addr)
+	}
+	for limit, want := range map[int]int64{0: 17, 4: 5} {
+		var demoted atomic.Bool
+		var logins atomic.Int64
+		db := stdlib.OpenDB(*config, stdlib.OptionBeforeConnect(func(_ context.Context, c *pgx.ConnConfig) error {
+			if demoted.Load() {
+				logins.Add(1)
+				c.RuntimeParams = map[string]string{"default_transaction_read_only": "on"}
+			}
+			return nil
+		}))
+		db.SetMaxIdleConns(0)
+		db.SetMaxOpenConns(limit)
+		b, err := sqlbackend.New(t.Context(), db, sqlbackend.Postgres, sqlbackend.Options{})
+		check(t, err)
+		demoted.Store(true)
+		_, err = b.Store().Get(t.Context(), "k")
+		wantError(t, err, "read-only")
+		if got := logins.Load(); got > want {
+			t.Errorf("with a limit of %d connections, a statement caused %d logins, want at most %d", limit, got, want)
+		}
+		check(t, errors.Join(b.Close(), db.Close()))
+	}
 }
 
 // wantFewTries checks that once a statement has failed for good, the next is repeated only once.

@@ -189,7 +189,7 @@ const maxRollbacks = 10
 //
 // After a connection fails or finds the server read-only, send is repeated once on a new one, which may
 // reach the new primary. The application's pool cannot be emptied, so there it is repeated once for each
-// connection that may have failed in the same way, or until a hiddenPool opens a new one.
+// connection that may have failed in the same way; see also hiddenPool.
 //
 // The server ends a lock wait in about half of the time that a call may take, so send is also
 // repeated once after that. A batch is not, because it would block its other rows again.

@@ -26,13 +26,14 @@ func (s *store) groupsInserts() bool { return s.sql.putAccess == failMariaDB }
 // fitGroupsToMySQL limits sharing by the server's speed. It must be called before the first request.
 func (s *store) fitGroupsToMySQL() {
 	s.readGroups.limit = s.readLimit
-
-	// On a slow server, reads go alone, so few writes wait at once. A group would save little, and its
-	// members must queue again if it fails.
 	busyButFast := func() bool { return s.pool.places.allTaken() && s.readLimit() > 1 }
 	s.readGroups.mustWait = busyButFast
-	s.insertGroups.mustWait = busyButFast
-	s.releaseGroups.mustWait = busyButFast
+
+	// On a slow server, a small group saves little, and its members must queue again if it fails. But
+	// the many locks that one statement has granted could not be released one by one in time.
+	sharesWrites := func() bool { return busyButFast() || s.pool.places.backedUp(writing) }
+	s.insertGroups.mustWait = sharesWrites
+	s.releaseGroups.mustWait = sharesWrites
 }
 
 // grantBacklog is about how long grants may have to wait for a place, if they are as fast as the latest reply.

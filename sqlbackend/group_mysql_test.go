@@ -26,6 +26,7 @@ func TestSharedStatements(t *testing.T) {
 			t.Run("AnyText", d.testSharedStatementsKeepText)
 			t.Run("Reads", d.testSharedRead)
 			t.Run("SlowServer", d.testSlowServerSharesFewerReads)
+			t.Run("SlowCommits", d.testBackedUpReleasesAreShared)
 			t.Run("FullPool", d.testGroupWaitsForFullPool)
 			t.Run("PartlyWritten", d.testPartlyWrittenGroup)
 			t.Run("Inserts", d.testSharedInsert)
@@ -386,6 +387,21 @@ func (d database) testSlowServerSharesFewerReads(t *testing.T) {
 	if n := reads(); n != 12 {
 		t.Errorf("the groups took %d reads, although the server had slowed down too much to share any", n)
 	}
+}
+
+// The commit that has granted many locks was slow. Their releases must not take that long each.
+func (d database) testBackedUpReleasesAreShared(t *testing.T) {
+	b := open(t, d.url+"&table=backlog&max_conns=2", locker.Config{})
+	leases := succeed(t, acquireInGroup(t, b, requests(numberedKeys(8)...)...)...)
+	free := b.TakePlaces()
+	b.SetReplyTime(100 * time.Millisecond)
+	var calls []<-chan result
+	for i, lease := range leases {
+		calls = append(calls, start(func() (locker.Lease, error) { return lease, b.Release(t.Context(), lease) }))
+		servertest.Eventually(t, "only the first release waits alone", func() bool { return b.Waiting() > 0 && b.Gathered() == i })
+	}
+	free()
+	succeed(t, calls...)
 }
 
 func (d database) testWritesNeedNoTableOnDisk(t *testing.T) {

@@ -26,6 +26,8 @@ const maxOvertakes = 7
 
 // places is a semaphore whose places are numbered. It serves waiters by priority, and then in order.
 type places struct {
+	size int
+
 	mu      sync.Mutex
 	free    []int
 	waiting [priorities]list.List // of chan int
@@ -36,7 +38,7 @@ type places struct {
 }
 
 func newPlaces(n int) *places {
-	s := new(places)
+	s := &places{size: n}
 	for place := range n {
 		s.free = append(s.free, place)
 	}
@@ -73,6 +75,13 @@ func (s *places) allTaken() bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return len(s.free) == 0
+}
+
+// backedUp reports whether the waiters of one priority would fill all places again.
+func (s *places) backedUp(p priority) bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.waiting[p].Len() >= s.size
 }
 
 func (s *places) put(place int) {

@@ -163,6 +163,8 @@ func (d database) testSharedReleaseOfLostLock(t *testing.T) {
 	broken := acquire(t, b, "broken")
 	check(t, b.Break(t.Context(), locker.Holding{Key: broken.Key, Token: broken.Token}))
 	next := acquire(t, b, "broken")
+	// As if the next holder had renewed during the release. Only the row count then shows the loss.
+	d.exec(t, "UPDATE stale SET written_us = written_us + 60000000 WHERE lock_key = 'broken'")
 	calls := releaseInGroup(t, b, acquire(t, b, "a"), broken, acquire(t, b, "z"))
 	wantFailure(t, calls[1], locker.ErrLost)
 	succeed(t, calls[0], calls[2])

@@ -29,7 +29,7 @@ import (
 
 var seed = flag.Uint64("seed", 1, "selects the generated invocations of TestCommand")
 
-// TestCommand runs the same invocations with the command of each release and of the working tree.
+// TestCommand runs the same invocations with the command of the releases and of the working tree.
 // The outcomes must be equal, except as listed in [intended].
 func TestCommand(t *testing.T) {
 	servertest.Long(t)
@@ -39,7 +39,7 @@ func TestCommand(t *testing.T) {
 	t.Parallel()
 	watchSources(t)
 	programs := make(map[*release]string)
-	for _, r := range releases {
+	for _, r := range selectReleases(*older) {
 		programs[r] = build(t, r.source(t), "./cmd/locker", "-tags", r.tags)
 	}
 	current := build(t, repoRoot, "./cmd/locker")
@@ -194,11 +194,11 @@ func (w *world) hold() {
 func (w *world) compare(released map[*release]string, current string, invocations []invocation) (changes []change) {
 	for _, in := range invocations {
 		outcomes := make(map[*release]outcome)
-		for _, r := range releases {
+		for _, r := range selectReleases(*older) {
 			outcomes[r] = w.run(released[r], in)
 		}
 		now := w.run(current, in)
-		for _, r := range releases {
+		for _, r := range selectReleases(*older) {
 			c := change{in: in, release: r, before: outcomes[r], now: now, all: outcomes}
 			if len(c.differences()) > 0 {
 				changes = append(changes, c)

@@ -1,8 +1,9 @@
-// Package compat tests the working tree against every release, which it builds from git history.
+// Package compat tests the working tree against the releases, which it builds from git history.
 // The public API must stay compatible, processes of both versions must be able to share locks and
 // guard values, and the command must treat its input as each release did. The black-box tests of
 // the latest release must still pass, and seeded workloads and outages must go about as well as
-// they did in it. The flag -older extends these three comparisons to older releases.
+// they did in it. The flag -older extends these three comparisons to older releases. Without it,
+// only the first release of each data format and the latest are built.
 //
 // The sources of the releases stay in locker-compat under [os.UserCacheDir], to keep builds quick.
 //

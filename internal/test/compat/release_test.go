@@ -34,10 +34,35 @@ var (
 	release5 = &release{commit: "6ed6cea03965abffb9020cdfce44926808089a03", format: 5}
 	release6 = &release{commit: "95a3b80109f10acf94990273c3e40fd5156acbd7", format: 5}
 	release7 = &release{commit: "97ccf1a0c5387c4b9a806bd9d97b1ca78e1a2894", format: 5}
-	releases = []*release{release1, release2, release3, release4, release5, release6, release7}
+	release8 = &release{commit: "acf0be7ea17a03e119d163425f7fba30b4f78f50", format: 5}
+	releases = []*release{release1, release2, release3, release4, release5, release6, release7, release8}
 )
 
-var older = flag.Bool("older", false, "compares behavior with older releases too, and not only with the latest")
+var older = flag.Bool("older", false, "builds every release, and compares behavior with older ones than the latest")
+
+// selectReleases returns the releases with which a test compares the API, the command or the stored
+// data: the first of each format and the latest, or all.
+func selectReleases(all bool) []*release {
+	var selected []*release
+	for i, r := range releases {
+		newFormat := i == 0 || r.format != releases[i-1].format
+		latest := i == len(releases)-1
+		if all || newFormat || latest {
+			selected = append(selected, r)
+		}
+	}
+	return selected
+}
+
+func TestSelectReleases(t *testing.T) {
+	want := []*release{release1, release2, release3, release4, release5, releases[len(releases)-1]}
+	if got := selectReleases(false); !slices.Equal(got, want) {
+		t.Errorf("by default: got %v, want %v", got, want)
+	}
+	if got := selectReleases(true); !slices.Equal(got, releases) {
+		t.Errorf("with -older: got %v, want %v", got, releases)
+	}
+}
 
 // baselines returns the releases with which a test compares behavior: the latest, or with -older all
 // from oldest on.

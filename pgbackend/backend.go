@@ -95,11 +95,17 @@ func New(ctx context.Context, config *pgx.ConnConfig, opts Options) (*Backend, e
 
 // NewFromPool is like [New] with the pool's connection settings and, unless opts has one, its
 // BeforeConnect hook. It takes no connections from the pool and runs none of its other hooks.
+//
+// It refuses a pool from [pgxpool.New2], which has no parsed settings to copy. Call New instead.
 func NewFromPool(ctx context.Context, from *pgxpool.Pool, opts Options) (*Backend, error) {
 	if from == nil {
 		return nil, wrap("open", "", errors.New("nil pool"))
 	}
 	config := from.Config()
+	if config.ConnConfig.BuildFrontend == nil { // New2Options is not yet part of pgx's stable API
+		return nil, wrap("open", "", errors.New("cannot copy the settings of a pool from pgxpool.New2: "+
+			"call pgbackend.New with a configuration from pgx.ParseConfig"))
+	}
 	if opts.BeforeConnect == nil {
 		opts.BeforeConnect = ConnectHookFunc(config.BeforeConnect)
 	}

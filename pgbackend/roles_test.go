@@ -225,3 +225,12 @@ func TestRotatingPassword(t *testing.T) {
 	})
 	wantError(t, err, "BeforeConnect: vault is sealed")
 }
+
+func TestPoolFromNew2IsNamed(t *testing.T) {
+	t.Parallel()
+	pool, err := pgxpool.New2(t.Context(), "host="+t.TempDir(), pgxpool.Options{}) // it connects only on demand
+	servertest.Must(t, err)
+	defer pool.Close()
+	_, err = pgbackend.NewFromPool(t.Context(), pool, pgbackend.Options{})
+	wantError(t, err, "pgxpool.New2")
+}

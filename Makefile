@@ -2,10 +2,11 @@
 # their own, so that they raise no version in go.mod, and are built into bin/.
 
 .DEFAULT_GOAL := help
-.PHONY: help setup setup-long test-short test test-all test-long test-modules check images mmdebstrap test-containers test-mysql test-matrix bench torture model mutate mutate-safety update
+.PHONY: help setup setup-long test-short test test-all test-long test-modules check vulncheck images mmdebstrap test-containers test-mysql test-matrix bench torture model mutate mutate-safety update
 .NOTPARALLEL: # many tests depend on timing
 
 NESTED := bench containers examples/recipes internal/test/drivers lockerotel s3backend
+PUBLISHED := . lockerotel s3backend
 # Code in nested modules is linted from this commit on.
 RELEASE := 2eec176
 # Without inlining and debug information, large servers compile sooner.
@@ -16,7 +17,7 @@ export LOCKER_TEST_REQUIRE ?= redis,etcd,postgres,mariadb,kubernetes,s3
 # By default, every test process sleeps for a second before it exits.
 export GORACE ?= atexit_sleep_ms=0
 # Each build setting compiles the dependencies again. So programs are built without cgo, as the command is.
-images torture bin/actionlint bin/golangci-lint bin/vet: export CGO_ENABLED := 0
+images torture bin/actionlint bin/golangci-lint bin/govulncheck bin/vet: export CGO_ENABLED := 0
 
 help: ## show this list
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "make %-17s%s\n", $$1, $$2 }' $(MAKEFILE_LIST)
@@ -94,6 +95,14 @@ check: bin/actionlint bin/golangci-lint bin/vet ## vet and lint every module and
 	GOOS=windows GOARCH=amd64 $(CROSS_VET) ./...
 	set -e; for module in $(NESTED); do (cd $$module && $(LINT) --new-from-rev $(RELEASE) ./...); done
 
+vulncheck: bin/govulncheck ## look for known vulnerabilities in the published modules; needs vuln.go.dev, or FLAGS="-db URL"
+	@failed=0; \
+	for module in $(PUBLISHED); do \
+		echo "vulncheck: $$module"; \
+		bin/govulncheck -C $$module $(FLAGS) ./... || failed=1; \
+	done; \
+	exit $$failed
+
 images: mmdebstrap ## build server images instead of pulling them (Debian, Ubuntu): all, or IMAGES="redis:7.0 …"
 	go -C containers run . images $(IMAGES)
 
@@ -165,6 +174,10 @@ bin/actionlint: tools/actionlint/go.mod tools/actionlint/go.sum
 
 bin/golangci-lint: tools/go.mod tools/go.sum
 	GOBIN=$(CURDIR)/bin go install -C tools tool
+	@touch $@
+
+bin/govulncheck: tools/govulncheck/go.mod tools/govulncheck/go.sum
+	GOBIN=$(CURDIR)/bin go install -C $(<D) tool
 	@touch $@
 
 bin/vet: tools/go.mod tools/go.sum tools/vet/main.go

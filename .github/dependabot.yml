@@ -1,0 +1,25 @@
+version: 2
+updates:
+  # The nested modules build against the root in the working tree, so one pull request raises them all.
+  # If "make check" fails on it, run "go mod tidy" in the modules, and s3backend/tidy.sh.
+  - package-ecosystem: gomod
+    directories: [/, /bench, /containers, /examples/recipes, /internal/test/drivers, /lockerotel, /s3backend]
+    schedule:
+      interval: weekly
+    groups:
+      modules:
+        patterns: ["*"]
+      security:
+        applies-to: security-updates
+        patterns: ["*"]
+    ignore:
+      - dependency-name: github.com/locker/locker* # a release raises these
+    commit-message:
+      prefix: modules
+
+  - package-ecosystem: github-actions
+    directory: /
+    schedule:
+      interval: monthly
+    commit-message:
+      prefix: ci

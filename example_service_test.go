@@ -46,11 +46,15 @@ func ExampleClient_Do_handler() {
 	mux.HandleFunc("POST /orders/{id}", func(w http.ResponseWriter, r *http.Request) {
 		ctx, cancel := context.WithTimeout(r.Context(), 2*time.Second)
 		defer cancel()
-		err := client.Do(ctx, "order/"+r.PathValue("id"), shipOrder, locker.WithNoWait())
+		started := false
+		err := client.Do(ctx, "order/"+r.PathValue("id"), func(ctx context.Context, lock *locker.Lock) error {
+			started = true
+			return shipOrder(ctx, lock)
+		}, locker.WithNoWait())
 		switch {
 		case err == nil:
 			w.WriteHeader(http.StatusNoContent)
-		case errors.Is(err, locker.ErrLost): // the work may have run beside another request's
+		case started: // whatever the error, the order may have shipped
 			http.Error(w, "check the order before you retry", http.StatusInternalServerError)
 		case errors.Is(err, locker.ErrHeld):
 			http.Error(w, "the order is busy", http.StatusConflict)
@@ -74,12 +78,25 @@ func ExampleClient_Do_handler() {
 	}
 	fmt.Println("held:", post("/orders/7"))
 	store.SetAvailable(false)
-	defer store.SetAvailable(true)
 	fmt.Println("outage:", post("/orders/8"))
+	store.SetAvailable(true)
+
+	shipOrder = func(ctx context.Context, _ *locker.Lock) error {
+		expired, cancel := context.WithTimeout(ctx, 0)
+		defer cancel()
+		fmt.Println("Shutdown:", client.Shutdown(expired))
+		<-ctx.Done()
+		return context.Cause(ctx) // ErrClosed, which an HTTP client would return too
+	}
+	fmt.Println("closed during the work:", post("/orders/9"))
+	fmt.Println("closed before the work:", post("/orders/10"))
 	// Output:
 	// free: 204
 	// held: 409
 	// outage: 503
+	// Shutdown: context deadline exceeded
+	// closed during the work: 500
+	// closed before the work: 503
 }
 
 func ExampleClient_Shutdown() {

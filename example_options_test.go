@@ -4,6 +4,10 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io/fs"
+	"net/url"
+	"os"
+	"path/filepath"
 	"time"
 
 	"github.com/locker/locker"
@@ -141,26 +145,36 @@ func ExampleWithCompensation() {
 	ctx := context.Background()
 	store, client := newExampleClient()
 	defer client.Close()
-	importRows := func(_ context.Context, lock *locker.Lock) error {
-		fmt.Println("wrote rows with key", lock.Key(), "and token", lock.Token())
-		store.Lose("import", locker.ReasonExpired)
-		return nil
+	dir, dirErr := os.MkdirTemp("", "export")
+	if dirErr != nil {
+		fmt.Println(dirErr)
+		return
 	}
-	deleteRows := func(_ context.Context, key string, token uint64) error {
-		fmt.Println("deleted rows with key", key, "and token", token)
-		return nil
+	defer os.RemoveAll(dir)
+	tempFile := func(key string, token uint64) string {
+		return filepath.Join(dir, fmt.Sprintf("%s-%d.tmp", url.PathEscape(key), token))
+	}
+	write := func(_ context.Context, lock *locker.Lock) error {
+		return os.WriteFile(tempFile(lock.Key(), lock.Token()), []byte("rows"), 0o600)
+	}
+	export := func(ctx context.Context, lock *locker.Lock) error {
+		if err := write(ctx, lock); err != nil {
+			return err
+		}
+		store.Lose("export", locker.ReasonExpired)
+		return client.Do(context.Background(), "export", write) // the next holder runs before the compensation
 	}
 
-	undo := func(ctx context.Context, lost *locker.LostError) error {
-		return deleteRows(ctx, lost.Key, lost.Token) // only the rows that this holder wrote
+	undo := func(_ context.Context, lost *locker.LostError) error {
+		return os.RemoveAll(tempFile(lost.Key, lost.Token)) // no other holder reads or writes this file
 	}
-	err := client.Do(ctx, "import", importRows, locker.WithCompensation(undo))
+	err := client.Do(ctx, "export", export, locker.WithCompensation(undo))
 	if failed, ok := errors.AsType[*locker.DoError](err); ok && failed.Compensation != nil {
 		fmt.Println("needs manual repair:", failed.Compensation)
 	}
 	fmt.Println(err)
+	fmt.Println(fs.Glob(os.DirFS(dir), "*"))
 	// Output:
-	// wrote rows with key import and token 1
-	// deleted rows with key import and token 1
-	// locker: lock "import" (token 1) lost: expired
+	// locker: lock "export" (token 1) lost: expired
+	// [export-2.tmp] <nil>
 }

@@ -308,8 +308,9 @@ func WithLogger(l *slog.Logger) Option {
 // The function runs without the lock, and another holder may already be working. It should undo
 // only what was done under lost.Key and lost.Token or, after [Client.DoAll], under
 // [CompensationTokens]. A token alone is not enough, because different keys can have equal tokens.
-// It does not run if the process dies, and a guard may reject its token. Package job covers both
-// cases: it recovers under the next holder's lock.
+// It must not undo writes from which the next holder may have resumed. It does not run if the process
+// dies, and a guard may reject its token. Package job covers these cases: it recovers under the next
+// holder's lock.
 //
 // Its context has the values of Do's context, is not canceled with it, and times out after one
 // minute.

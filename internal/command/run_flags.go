@@ -82,8 +82,8 @@ Examples:
   # Clean up first if the last run failed or crashed.
   locker run --key import --recover ./clean-up.sh -- ./import.sh
 
-  # Wait for up to a minute, and undo the work if the lock is lost.
-  locker run --key migrate --wait 1m --on-lost ./undo.sh -- ./migrate.sh`
+  # Wait for up to a minute, and send an alert if the lock is lost.
+  locker run --key migrate --wait 1m --on-lost ./alert.sh -- ./migrate.sh`
 
 // runOptions is the command line of run.
 type runOptions struct {

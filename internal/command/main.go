@@ -19,7 +19,7 @@ stops the command before another process can acquire the lock.
 
 Examples:
   locker run -- ./report.sh
-  LOCKER_URL=redis://db1:6379 locker run --url= --key migrate -- ./migrate
+  LOCKER_URL=redis://db1:6379 locker run --url= --key migrations -- ./migrate
   locker show
 
 Without a URL, locks are kept in this user's directory on this host.

@@ -5,6 +5,7 @@ package command
 import (
 	"net"
 	"os"
+	"regexp"
 	"strings"
 	"testing"
 
@@ -74,5 +75,14 @@ func TestMigrationRecipesShareTheirKey(t *testing.T) {
 	servertest.Must(t, err)
 	if !strings.Contains(string(inGo), `client.Do(ctx, "`+key+`"`) {
 		t.Errorf("the Go recipe does not lock %q, so the two would not exclude each other", key)
+	}
+	for _, page := range []string{"command.md"} {
+		text, err := os.ReadFile("../../docs/" + page)
+		servertest.Must(t, err)
+		for _, match := range regexp.MustCompile(`--key (\S+) .*/migrate`).FindAllStringSubmatch(string(text), -1) {
+			if match[1] != key {
+				t.Errorf("%s migrates under the key %q, want %q", page, match[1], key)
+			}
+		}
 	}
 }

@@ -83,7 +83,7 @@ Examples:
   locker run --key import --recover ./clean-up.sh -- ./import.sh
 
   # Wait for up to a minute, and send an alert if the lock is lost.
-  locker run --key migrate --wait 1m --on-lost ./alert.sh -- ./migrate.sh`
+  locker run --key migrations --wait 1m --on-lost ./alert.sh -- ./migrate.sh`
 
 // runOptions is the command line of run.
 type runOptions struct {

@@ -38,6 +38,21 @@ func addPrefixUnseen(ctx context.Context, cmds []redis.Cmder, next func() error)
 	return addPrefix(ctx, cmds, next)
 }
 
+// mask is a hook that overwrites the arguments of commands that have been sent, as for a log.
+func mask(_ context.Context, cmds []redis.Cmder, next func() error) error {
+	err := next()
+	for _, cmd := range cmds {
+		for i := 1; i < len(cmd.Args()); i++ {
+			cmd.Args()[i] = "?"
+		}
+	}
+	return err
+}
+
+func addPrefixAndMask(ctx context.Context, cmds []redis.Cmder, next func() error) error {
+	return mask(ctx, cmds, func() error { return addPrefix(ctx, cmds, next) })
+}
+
 func changeNothing(_ context.Context, _ []redis.Cmder, next func() error) error { return next() }
 
 // exhaust takes a client's only connection.
@@ -51,9 +66,12 @@ func exhaust(t *testing.T, client *redis.Client) *redis.Conn {
 func TestHookThatRenamesKeys(t *testing.T) {
 	t.Parallel()
 	for name, hooks := range map[string]struct{ beforeNew, afterNew hook }{
-		"in place":   {addPrefix, changeNothing},
-		"unseen":     {addPrefixUnseen, changeNothing},
-		"added late": {changeNothing, addPrefix},
+		"in place":              {addPrefix, changeNothing},
+		"unseen":                {addPrefixUnseen, changeNothing},
+		"added late":            {changeNothing, addPrefix},
+		"masked":                {addPrefixAndMask, changeNothing},
+		"masked and added late": {changeNothing, addPrefixAndMask},
+		"added after a mask":    {mask, addPrefix},
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
@@ -95,6 +113,18 @@ func TestHookThatRenamesKeys(t *testing.T) {
 			}
 		})
 	}
+}
+
+func TestHookThatMasksKeepsTheReserve(t *testing.T) {
+	t.Parallel()
+	client := redis.NewClient(&redis.Options{Addr: start(t).Addr, PoolSize: 1, PipelinePoolSize: -1})
+	client.AddHook(hook(mask))
+	l := onClient(t, client)
+	lease := acquire(t, l, try("k"))
+	defer exhaust(t, client).Close()
+	_, err := l.Extend(t.Context(), lease)
+	servertest.Must(t, err)
+	release(t, l, lease)
 }
 
 // The manual tells the users of such a client to keep the default prefix.

@@ -69,6 +69,17 @@ func TestStatesOfEarlierReleases(t *testing.T) {
 	}
 }
 
+func TestScriptEchoesItsFirstKey(t *testing.T) {
+	f := newFixture(t)
+	first, second := f.Inspect("first"), f.Inspect("second")
+	for _, calls := range [][]*script.Call{{&first}, {&first, &second}} {
+		value, err := f.client.Do(t.Context(), script.Command(calls, true)...).Result()
+		if got := script.ReceivedKey(value, len(calls)); got != first.Keys[0] {
+			t.Errorf("%d calls: got %q, %v; want %q", len(calls), got, err, first.Keys[0])
+		}
+	}
+}
+
 func TestWithdrawnVoteIsRemembered(t *testing.T) {
 	f := newFixture(t)
 	f.expect(script.OK, f.Vote(vote("A")))

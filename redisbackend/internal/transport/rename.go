@@ -24,11 +24,17 @@ func (n *Node) CompareKeys(ctx context.Context, plain *Node, store *script.Store
 	}
 }
 
-// noteRenaming looks for a changed key in a command that has been sent. That finds a hook which was
-// added after CompareKeys, before any lock that was granted through it is renewed.
+// noteRenaming finds a hook which was added after CompareKeys, before any lock that was granted through
+// it is renewed. A changed argument alone may only have been masked for a log, and a changed echo alone
+// may come from a proxy.
 func (n *Node) noteRenaming(cmd *command) {
 	const firstKey = 3 // after EVALSHA, the script and the number of keys
-	if n.borrowed != nil && cmd.Args()[firstKey] != cmd.requests[0].call.Keys[0] {
+	key := cmd.requests[0].call.Keys[0]
+	if n.borrowed == nil || cmd.Args()[firstKey] == key {
+		return
+	}
+	received := script.ReceivedKey(cmd.Val(), len(cmd.requests))
+	if received != "" && received != key {
 		n.renamesKeys.Store(true)
 	}
 }

@@ -171,7 +171,7 @@ func TestTransferRevokesTheFormerLease(t *testing.T) {
 	must(t, errOf(f.open().Transfer(t.Context(), from, try("k"))))
 	eventually(t, "the former lease is revoked", func() bool {
 		lease, err := f.admin.TimeToLive(t.Context(), former)
-		return err == nil && lease.TTL == leaseEnded
+		return err == nil && lease.TTL == -1 // it has ended
 	})
 }
 

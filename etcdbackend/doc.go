@@ -48,8 +48,8 @@
 //     TestWriterWithoutEntryIsNotGranted, TestReaderWithoutEntryIsNotGranted.
 //   - A keepalive has no condition, and a deposed leader can acknowledge it. So a renewal counts only
 //     if a request through a majority finds the entry in the same Raft term, and the keepalive took at
-//     most 10 s. Checks: TestKeepaliveMustBeConfirmed, TestRenewalFindsItsEntryThroughAMajority,
-//     TestExtendBatch.
+//     most 10 s, on which the revocations of earlier releases rely. Checks:
+//     TestKeepaliveMustBeConfirmed, TestRenewalFindsItsEntryThroughAMajority, TestExtendBatch.
 //   - A release deletes the entry only if it has the same revision and lease. Checks:
 //     TestDelayedCopyOfRelease, TestFormerHolderNeitherFreesNorRegainsTheKey.
 //   - A released request's lease is reused only if its join was sent once, so that no copy can be in
@@ -63,10 +63,14 @@
 //     second line of defense, an ordinary transfer also revokes that lease. Checks: transfer-once,
 //     TestWriteNeedsTheEntryThatWasRead, TestFormerHolderNeitherFreesNorRegainsTheKey,
 //     TestTransferRevokesTheFormerLease.
-//   - A transfer that revokes the lock, as locker break --safe does, gives the new lease the holder's
-//     whole TTL, because a keepalive in flight can still renew the former one. It gives up the surplus
-//     only once that lease has run out, or after the 10 s beyond which no renewal counts. revocation.go
-//     has a timeline. Checks: TestRevocationTakesTheWholeTTL, TestRevocationKeepsItsSurplus.
+//   - A transfer that revokes the lock, as locker break --safe does, moves the entry twice. No renewal
+//     that starts after the first move counts. The second is to a lease that is granted after the
+//     first, with the holder's whole TTL. Checks: TestRevocationTakesTheWholeTTL,
+//     TestRevocationNeedsTheHoldersTTL, TestRevocationOutlastsARenewalBeforeItsMove.
+//   - The first move of a revocation may arrive late, and be the only one. It needs a lease of 10 s to
+//     exist, and moves the entry to one that lasts two TTLs and 1.5 s longer. That leaves a whole TTL,
+//     assuming that etcd removes the short lease at most one TTL and 1.5 s late. Checks:
+//     TestLateRevocationIsRefused.
 //   - Break deletes the entry with the given token, under the same condition as a release. Checks:
 //     break, TestWriteNeedsTheEntryThatWasRead.
 //   - A claim of a job's record only raises its fence. A write needs the fence's token, and a sequence

@@ -9,8 +9,6 @@ import (
 	"sync/atomic"
 	"time"
 
-	clientv3 "go.etcd.io/etcd/client/v3"
-
 	"github.com/locker/locker"
 	"github.com/locker/locker/etcdbackend/internal/lease"
 	"github.com/locker/locker/etcdbackend/internal/queue"
@@ -61,9 +59,8 @@ type request struct {
 
 	lostBeforeRelease bool // ended was set before the first Release sent its delete
 
-	moveSent   bool             // a Transfer may have attached a holder's entry to the lease
-	seized     clientv3.LeaseID // the lease of the holder that a Transfer has revoked, until it is followed
-	superseded []*lease.Lease   // of earlier Transfer calls, whose moves may have arrived or still may
+	moveSent   bool           // a Transfer may have attached a holder's entry to the lease
+	superseded []*lease.Lease // of earlier moves, which may have arrived or still may
 }
 
 // call is the Acquire or Release that has locked a request. A held lock has none, which saves memory.

@@ -2,35 +2,35 @@ package etcdbackend_test
 
 import (
 	"context"
+	"errors"
+	"sync/atomic"
 	"testing"
 	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	clientv3 "go.etcd.io/etcd/client/v3"
-	"google.golang.org/grpc"
 
 	"github.com/locker/locker"
-	"github.com/locker/locker/etcdbackend/internal/rpc"
 	"github.com/locker/locker/internal/backend"
-	"github.com/locker/locker/internal/servertest"
 )
+
+// revocationOf returns the arguments with which locker break --safe calls Transfer.
+func revocationOf(held locker.Lease) (from locker.Lease, to locker.Request) {
+	held.State = backend.Revocation{}
+	return held, requestFor(held.Key, time.Second)
+}
 
 // revoke does what locker break --safe does.
 func (f *fixture) revoke(held locker.Lease) {
 	f.t.Helper()
-	held.State = backend.Revocation{}
-	must(f.t, errOf(f.open().Transfer(f.t.Context(), held, requestFor(held.Key, time.Second))))
+	from, to := revocationOf(held)
+	must(f.t, errOf(f.open().Transfer(f.t.Context(), from, to)))
 }
 
-// grantedTTL returns the whole TTL of the lease that holds the key "k", or 0 if it is free.
-func (f *fixture) grantedTTL() time.Duration {
+// grantedTTL returns the whole TTL of a lease.
+func (f *fixture) grantedTTL(id int64) time.Duration {
 	f.t.Helper()
-	entries, err := f.admin.Get(f.t.Context(), f.prefix+"k\x00", clientv3.WithFirstCreate()...)
-	must(f.t, err)
-	if len(entries.Kvs) == 0 {
-		return 0
-	}
-	lease, err := f.admin.TimeToLive(f.t.Context(), clientv3.LeaseID(entries.Kvs[0].Lease))
+	lease, err := f.admin.TimeToLive(f.t.Context(), clientv3.LeaseID(id))
 	must(f.t, err)
 	return time.Duration(lease.GrantedTTL) * time.Second
 }
@@ -40,63 +40,95 @@ func TestRevocationTakesTheWholeTTL(t *testing.T) {
 	f := shared(t)
 	held := acquire(t, f.open(), try("k"))
 	f.revoke(held)
-	if got := f.grantedTTL(); got != held.TTL {
+	if got := f.grantedTTL(f.lastEntry("k").Lease); got != held.TTL {
 		t.Errorf("the key is kept for %v, but a keepalive in flight gives the holder %v", got, held.TTL)
 	}
 }
 
-// What a reading of a lease can show, besides its whole seconds.
-const (
-	leaseEnded   = -1
-	readingFails = -2
-)
-
-// withReadings replaces the seconds that a lease has left, one reading after another. The last repeats.
-func withReadings(seconds []int64) grpc.DialOption {
-	return grpc.WithChainUnaryInterceptor(func(
-		ctx context.Context, method string, req, reply any,
-		cc *grpc.ClientConn, invoke grpc.UnaryInvoker, opts ...grpc.CallOption,
-	) error {
-		err := invoke(ctx, method, req, reply, cc, opts...)
-		reading, ok := reply.(*pb.LeaseTimeToLiveResponse)
-		if !ok {
-			return err
-		}
-		reading.TTL = seconds[0]
-		if len(seconds) > 1 {
-			seconds = seconds[1:]
-		}
-		if reading.TTL == readingFails {
-			return errNoReply
-		}
-		return err
-	})
-}
-
-func TestRevocationKeepsItsSurplus(t *testing.T) {
-	servertest.Long(t)
+func TestRevocationOutlastsARenewalBeforeItsMove(t *testing.T) {
 	t.Parallel()
-	for name, c := range map[string]struct {
-		readings  []int64 // of the former lease
-		want      time.Duration
-		notBefore time.Duration
-	}{
-		"lives-on":       {readings: []int64{30}, want: 31 * time.Second, notBefore: rpc.Timeout},
-		"runs-out":       {readings: []int64{0, leaseEnded}, want: 0, notBefore: time.Second},
-		"holder-revokes": {readings: []int64{30, leaseEnded}, want: time.Minute},
-		"late-keepalive": {readings: []int64{0, 59, leaseEnded}, want: time.Minute},
-		"reading-fails":  {readings: []int64{0, readingFails}, want: time.Minute},
-	} {
+	for name, failure := range map[string]error{"answered": nil, "repeated": errNoReply} {
 		t.Run(name, func(t *testing.T) {
-			t.Parallel()
 			f := shared(t)
-			b := f.dial(withReadings(c.readings))
-			revocation := acquire(t, b, requestFor("k", time.Minute))
-			moved := time.Now()
-			b.FollowFormerLease(within(t, 3*rpc.Timeout), revocation)
-			if took, got := time.Since(moved), f.grantedTTL(); took < c.notBefore || got != c.want {
-				t.Errorf("after %v the key has a TTL of %v; want %v, and not before %v", took, got, c.want, c.notBefore)
+			holder := f.open()
+			held := acquire(t, holder, try("k"))
+			var on atomic.Bool
+			renewals := make(chan locker.Lease, 1)
+			b := f.dial(interceptMoves(&on, func(ctx context.Context, send sender) error {
+				on.Store(false)
+				renewed, err := holder.Extend(ctx, held)
+				renewals <- renewed
+				return errors.Join(err, send(ctx), failure)
+			}))
+			on.Store(true)
+			from, to := revocationOf(held)
+			to.TTL = held.TTL // so that a repeat could take the first call's lease for its own
+			kept, err := b.Transfer(t.Context(), from, to)
+			if errors.Is(err, errNoReply) {
+				kept, err = b.Transfer(t.Context(), from, to)
+			}
+			must(t, err)
+			renewed := <-renewals
+			if early := renewed.Start.Add(renewed.TTL).Sub(kept.Start.Add(kept.TTL)); early > 0 {
+				t.Errorf("the revocation's lease ends %v before the holder's", early)
 			}
 		})
+	}
+}
+
+// The move arrives when its lease has just the holder's TTL left, and its sender has given up. Instead of
+// waiting that long, the test revokes the leases that etcd would have removed by then.
+func TestLateRevocationIsRefused(t *testing.T) {
+	t.Parallel()
+	f := shared(t)
+	holder := f.open()
+	held := acquire(t, holder, try("k"))
+	var on atomic.Bool
+	var writes []*pb.RequestOp
+	var deliver sender
+	b := f.dial(intercept(&on, func(ctx context.Context, txn *pb.TxnRequest, send sender) error {
+		if len(txn.Compare) == 0 {
+			return send(ctx)
+		}
+		writes, deliver = txn.Success, send
+		return errNoReply
+	}))
+	on.Store(true)
+	from, to := revocationOf(held)
+	wantIs(t, errOf(b.Transfer(t.Context(), from, to)), errNoReply)
+	must(t, b.Close())
+
+	former, next := f.lastEntry("k").Lease, writes[0].GetRequestPut().GetLease()
+	delay := f.grantedTTL(next) - held.TTL
+	lag := held.TTL + b.Capabilities().Expiry // of a server that pauses for as long as the holder can survive
+	for _, write := range writes {
+		id := write.GetRequestPut().GetLease()
+		grantedEarlier := id < next // one server's IDs increase
+		if id != former && grantedEarlier && f.grantedTTL(id)+lag <= delay {
+			must(t, errOf(f.admin.Revoke(t.Context(), clientv3.LeaseID(id))))
+		}
+	}
+	if err := deliver(t.Context()); f.lastEntry("k").Lease != former {
+		t.Fatalf("a move that is over %v late takes effect (%v), although a renewal can outlast its lease", delay, err)
+	}
+	must(t, errOf(holder.Extend(t.Context(), held)))
+}
+
+// A deposed leader does not know the leases that its successor has granted.
+func TestRevocationNeedsTheHoldersTTL(t *testing.T) {
+	t.Parallel()
+	f := shared(t)
+	held := acquire(t, f.open(), try("k"))
+	var on atomic.Bool
+	b := f.dial(intercept(&on, func(ctx context.Context, req *pb.LeaseTimeToLiveRequest, send sender) error {
+		on.Store(false)
+		req.ID = 1 // no such lease
+		return send(ctx)
+	}))
+	on.Store(true)
+	from, to := revocationOf(held)
+	must(t, errOf(b.Transfer(t.Context(), from, to)))
+	if got := f.grantedTTL(f.lastEntry("k").Lease); got != held.TTL {
+		t.Errorf("the key is kept for %v, want %v", got, held.TTL)
 	}
 }

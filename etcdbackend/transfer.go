@@ -3,8 +3,7 @@ package etcdbackend
 import (
 	"context"
 	"errors"
-
-	clientv3 "go.etcd.io/etcd/client/v3"
+	"time"
 
 	"github.com/locker/locker"
 	"github.com/locker/locker/etcdbackend/internal/queue"
@@ -50,10 +49,6 @@ func (b *Backend) Transfer(ctx context.Context, from locker.Lease, to locker.Req
 		}
 		r.state = stateHeld
 		held = r.granted()
-		if former := r.seized; former != clientv3.NoLease {
-			r.seized = clientv3.NoLease
-			b.gate.Go(func(ctx context.Context) { b.followFormerLease(ctx, r, former) })
-		}
 		return b.conn.Mixed()
 	})
 	return held, err
@@ -103,19 +98,12 @@ func (b *Backend) takeEntry(ctx context.Context, from locker.Lease, r *request) 
 		if usable && e.Lease == r.lease.ID { // an earlier call has moved it
 			return nil
 		}
-		if backend.Revokes(from) { // see revocation.go
-			granted, err := b.leases.GrantedTTL(ctx, e.Lease)
-			if err != nil {
-				return err
-			}
-			r.TTL = max(r.TTL, granted)
+		if backend.Revokes(from) {
+			err = b.revoke(ctx, e, r)
+		} else {
+			err = b.move(ctx, e, r, usable)
 		}
-		if !usable || r.lease.Age() > r.lease.TTL/2 {
-			if err := b.replaceLease(ctx, r); err != nil {
-				return err
-			}
-		}
-		if err := b.move(ctx, from, e, r); !errors.Is(err, queue.ErrGone) {
+		if !errors.Is(err, queue.ErrGone) {
 			return err
 		}
 		usable = false
@@ -142,8 +130,8 @@ func (b *Backend) transferable(ctx context.Context, from locker.Lease, to string
 }
 
 // replaceLease gives r a new lease. Its former one cannot be revoked yet, because it may have the entry.
-func (b *Backend) replaceLease(ctx context.Context, r *request) error {
-	l, err := b.leases.Grant(ctx, b.leaseTTL(r.TTL))
+func (b *Backend) replaceLease(ctx context.Context, r *request, ttl time.Duration) error {
+	l, err := b.leases.Grant(ctx, b.leaseTTL(ttl))
 	if err != nil {
 		return err
 	}
@@ -154,20 +142,26 @@ func (b *Backend) replaceLease(ctx context.Context, r *request) error {
 	return nil
 }
 
-// move attaches e to the lease of r, and revokes its former one. The entry is still named after a
-// former lease, so that must never serve another request.
-func (b *Backend) move(ctx context.Context, from locker.Lease, e queue.Entry, r *request) error {
-	r.ticket = b.queues.Successor(e, r.lease.ID, queue.Value{ID: r.ID, Holder: r.Holder, Owner: b.id})
-	r.moveSent = true
-	if backend.Revokes(from) && e.ID == from.ID {
-		r.seized = e.Lease
-		return b.queues.Seize(ctx, e, r.ticket) // the holder revokes its lease, which has the notice
+// move attaches e to a lease of r, and revokes its former one. The entry is still named after a former
+// lease, so that must never serve another request. Usable means that r has a lease with its settings.
+func (b *Backend) move(ctx context.Context, e queue.Entry, r *request, usable bool) error {
+	if !usable || r.lease.Age() > r.lease.TTL/2 {
+		if err := b.replaceLease(ctx, r, r.TTL); err != nil {
+			return err
+		}
 	}
-	if err := b.queues.Move(ctx, e, r.ticket); err != nil {
+	if err := b.queues.Move(ctx, e, b.prepareMove(e, r)); err != nil {
 		return err
 	}
 	b.leases.DiscardForeign(e.Lease)
 	return nil
+}
+
+// prepareMove notes that e is about to move to the lease of r, and returns the new ticket of r.
+func (b *Backend) prepareMove(e queue.Entry, r *request) *queue.Ticket {
+	r.ticket = b.queues.Successor(e, r.lease.ID, queue.Value{ID: r.ID, Holder: r.Holder, Owner: b.id})
+	r.moveSent = true
+	return r.ticket
 }
 
 // discardSuperseded revokes the former leases of r in the background. The caller has locked r.

@@ -162,15 +162,9 @@ func (p *Pool) grant(ctx context.Context, ttl time.Duration) (*Lease, error) {
 
 // Remaining returns the whole seconds that any client's lease has left.
 func (p *Pool) Remaining(ctx context.Context, id clientv3.LeaseID) (time.Duration, error) {
-	left, _, err := p.Left(ctx, id)
-	return left, err
-}
-
-// Left is like Remaining, but tells a lease in its last second from one that has ended.
-func (p *Pool) Left(ctx context.Context, id clientv3.LeaseID) (left time.Duration, exists bool, err error) {
 	r := p.timeToLive(ctx, id)
 	seconds := r.Reply.GetTTL() // -1 if it has ended
-	return time.Duration(max(seconds, 0)) * time.Second, seconds >= 0, r.Err
+	return time.Duration(max(seconds, 0)) * time.Second, r.Err
 }
 
 // GrantedTTL returns what a renewal gives any client's lease, or zero if it has expired.

@@ -33,7 +33,7 @@ type Renewal struct {
 	term    uint64        // the highest that was known at the start
 	done    chan struct{} // closed after results is set
 	results []rpc.Result[keepalive.Reply]
-	took    time.Duration // until the results arrived
+	took    time.Duration // until the results arrived, including the wait for a place
 }
 
 // Renew starts a keepalive for each held lock's lease, so that they share a round trip with the
@@ -84,7 +84,7 @@ func (r *Renewal) Confirm(i int, term uint64) error {
 		return errUnconfirmed
 	case !result.Reply.Found || result.Reply.Term != term:
 		return errUnconfirmed
-	case r.took > rpc.Timeout: // a revocation relies on this limit, which includes the wait for a place
+	case r.took > rpc.Timeout: // an earlier release's revocation relies on this limit
 		return errUnconfirmed
 	}
 	r.leases[i].advance(r.start)

@@ -8,7 +8,6 @@ import (
 	"net"
 	"regexp"
 	"strings"
-	"sync"
 	"syscall"
 	"testing"
 	"time"
@@ -171,27 +170,53 @@ func TestBoundIsRoundedUp(t *testing.T) {
 	}
 }
 
-// One lease ends before the revocation stops waiting for late keepalives, and the other after that.
-func TestSafeBreakOfADeadHolderEndsWithItsLease(t *testing.T) {
+func TestSafeBreakOfADeadHolderTakesOneTTL(t *testing.T) {
 	servertest.Long(t)
 	t.Parallel()
-	const age = 6 * time.Second
-	url := backends["etcd"](t)
-	var all sync.WaitGroup
-	for _, ttl := range []time.Duration{10 * time.Second, 22 * time.Second} {
-		all.Go(func() {
-			b := backend{t, "etcd", url, "dead-" + ttl.String()}
-			began := time.Now()
-			signalTo(t, b.hold("--ttl", ttl.String()).Process.Pid, syscall.SIGKILL)
-			killed := time.Now()
-			time.Sleep(age)
-			b.start("break", "--yes", "--safe", b.key).ends(0, "revoked: ")
-			if time.Since(began) < ttl || time.Since(killed) > ttl+age-time.Second {
-				t.Errorf("with a TTL of %v, the key was free after %v", ttl, time.Since(killed))
+	const ttl = 4 * time.Second
+	b := backend{t, "etcd", backends["etcd"](t), "dead"}
+	signalTo(t, b.hold("--ttl", ttl.String()).Process.Pid, syscall.SIGKILL)
+	began := time.Now()
+	b.start("break", "--yes", "--safe", b.key).ends(0, "revoked: ")
+	if took := time.Since(began); took < ttl || took > 3*ttl {
+		t.Errorf("with a TTL of %v, the key was free after %v", ttl, took)
+	}
+}
+
+// lateBackend delays its requests, and keeps a revoked key for a minute and a moment.
+type lateBackend struct {
+	*membackend.Backend
+	delay time.Duration
+}
+
+func (lateBackend) Capabilities() locker.Capabilities {
+	return locker.Capabilities{Expiry: time.Second}
+}
+
+func (lateBackend) TransfersFor(locker.Transferer) bool { return true }
+
+func (b lateBackend) Inspect(ctx context.Context, key string) (locker.Holding, error) {
+	time.Sleep(b.delay)
+	return b.Backend.Inspect(ctx, key)
+}
+
+func (b lateBackend) Transfer(ctx context.Context, from locker.Lease, to locker.Request) (locker.Lease, error) {
+	time.Sleep(b.delay)
+	to.TTL = time.Minute + time.Second/2
+	return b.Backend.Transfer(ctx, from, to)
+}
+
+func TestSafeBreakWaitsForALateBackend(t *testing.T) {
+	for delay, wantFree := range map[time.Duration]bool{0: true, serverTimeout - time.Second: false} {
+		faketime.Test(t, func(t *testing.T) {
+			b := lateBackend{membackend.New(), delay}
+			defer b.Close()
+			held := servertest.Acquire(t, b, locker.Request{Key: "k", ID: "holder", TTL: time.Hour})
+			if free, err := breakSafely(t.Context(), b, "", "k", held.Token); err != nil || free != wantFree {
+				t.Errorf("with a delay of %v: got %t, %v; want %t", delay, free, err, wantFree)
 			}
 		})
 	}
-	all.Wait()
 }
 
 func TestWatchSeesRenewalsInWholeSeconds(t *testing.T) {

@@ -34,9 +34,10 @@ func revoke(ctx context.Context, l locker.Locker, url string, find finder, limit
 	r := revocation{locker: l, url: url, find: find}
 	began, replied := time.Now(), time.Now()
 	explained := !showAdvice
+	longest := limit + l.Capabilities().Expiry // so that a TTL as long as the limit is awaited
 	for ctx.Err() == nil {
 		free, err := r.advance(ctx)
-		givesUp := err != nil || time.Since(began) > limit
+		givesUp := err != nil || time.Since(began) > longest
 		switch {
 		case free:
 			return true, nil
@@ -102,12 +103,12 @@ func shortBound(d time.Duration) string {
 // advance looks at the grant, and takes it from its holder if it still has one. It reports whether
 // the grant has ended since the first look.
 //
-// The lease is transferred and not broken, so the key stays locked until it would have expired. The
-// holder's process can free it sooner; see freeRevoked.
+// The lease is transferred and not broken, so the key stays locked at least until it would have
+// expired. The holder's process can free it sooner; see freeRevoked.
 func (r *revocation) advance(ctx context.Context) (free bool, err error) {
-	ctx, cancel := context.WithTimeout(ctx, serverTimeout)
+	finding, cancel := context.WithTimeout(ctx, serverTimeout)
 	defer cancel()
-	held, err := r.find(ctx)
+	held, err := r.find(finding)
 	if errors.Is(err, locker.ErrLost) && r.found {
 		return true, nil
 	}
@@ -123,6 +124,8 @@ func (r *revocation) advance(ctx context.Context) (free bool, err error) {
 		return false, nil
 	}
 
+	ctx, cancel = context.WithTimeout(ctx, serverTimeout) // on etcd, a transfer takes several requests
+	defer cancel()
 	from := locker.Lease{Key: held.Key, ID: held.ID, Token: held.Token}
 	if !id.IsDetached() {
 		from.State = lockerbackend.Revocation{}

@@ -137,8 +137,11 @@ func ExampleJob_Do_daily() {
 		Every:    24 * time.Hour,
 		Location: berlin,
 		Offset:   -time.Hour,
-		Options:  []locker.Option{locker.WithWait(time.Hour), locker.WithMaxHold(50 * time.Minute), locker.WithLogger(slog.Default())},
 		Work:     buildReport,
+		Options: []locker.Option{
+			locker.WithWait(time.Hour), locker.WithMaxHold(50 * time.Minute),
+			locker.WithTTL(time.Minute), locker.WithLogger(slog.Default()),
+		},
 	}
 	// Call this at midnight, and again at 04:00 and 08:00 to retry a failure.
 	tick := func() {

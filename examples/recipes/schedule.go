@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"log/slog"
+	"slices"
 	"time"
 
 	"github.com/go-co-op/gocron/v2"
@@ -30,9 +31,11 @@ func Cron(ctx context.Context, c *cron.Cron, spec string, client *locker.Client,
 }
 
 // tick runs j, unless its period is done. It waits for the lock, so that it takes over from a holder
-// that fails or has died, and it cancels work that hangs. j.Options can replace both limits.
+// that fails or has died, and it cancels work that hangs. Its TTL outlasts a pause of the server.
+// j.Options can replace all three durations.
 func tick(ctx context.Context, client *locker.Client, j job.Job) {
-	j.Options = append([]locker.Option{locker.WithWait(time.Hour), locker.WithMaxHold(50 * time.Minute)}, j.Options...)
+	defaults := []locker.Option{locker.WithWait(time.Hour), locker.WithMaxHold(50 * time.Minute), locker.WithTTL(time.Minute)}
+	j.Options = slices.Concat(defaults, j.Options)
 	err := j.Do(ctx, client)
 	if err != nil && !errors.Is(err, job.ErrSucceeded) {
 		slog.ErrorContext(ctx, "job failed", "key", j.Key, "error", err)

@@ -48,7 +48,7 @@ func TestSchedulerRecipes(t *testing.T) {
 				echo report`)
 			line := "PATH=$PWD:$PATH; exec " + line + " 2>&1"
 			j.prints(line, 9, "")
-			killed := j.start(line)
+			killed := j.start(strings.Replace(line, "--ttl 1m", "--ttl 10s", 1)) // the next start waits that long
 			j.await("pid")
 			signalTo(t, killed.Process.Pid, syscall.SIGKILL)
 			j.prints(line, 0, "report\n")

@@ -24,6 +24,7 @@ import (
 	driver "github.com/go-sql-driver/mysql"
 
 	"github.com/locker/locker"
+	"github.com/locker/locker/internal/backend"
 	"github.com/locker/locker/internal/backend/urlparam"
 	"github.com/locker/locker/sqlbackend"
 	"github.com/locker/locker/sqlbackend/internal/opener"
@@ -49,7 +50,21 @@ func open(ctx context.Context, cfg locker.Config) (locker.Locker, error) {
 	if err != nil {
 		return nil, err
 	}
-	return settings.Open(ctx, boundedConnector{connector, cmp.Or(config.Timeout, opener.ConnectTimeout)}, sqlbackend.MySQL)
+	l, err := settings.Open(ctx, boundedConnector{connector, cmp.Or(config.Timeout, opener.ConnectTimeout)}, sqlbackend.MySQL)
+	if err != nil {
+		return nil, err
+	}
+	if config.Net == "unix" && selectsTCP(cfg.URL.Hostname()) {
+		cfg.Logger.WarnContext(ctx, "the URL has both a socket and a host, which can be two servers; the locks use the socket",
+			"backend", string(sqlbackend.MySQL), backend.RiskKey, "two holders")
+	}
+	return l, nil
+}
+
+// selectsTCP reports whether a host makes MySQL's C library ignore a socket. Even 127.0.0.1 does, and
+// it can be a tunnel to another server.
+func selectsTCP(host string) bool {
+	return host != "" && !strings.EqualFold(host, "localhost")
 }
 
 // boundedConnector limits the handshake too. The driver's own timeout covers only the dial.

@@ -15,6 +15,7 @@ import (
 	_ "github.com/locker/locker/filebackend"
 	"github.com/locker/locker/internal/lockurl"
 	"github.com/locker/locker/internal/servertest"
+	"github.com/locker/locker/internal/servertest/quiettest"
 	_ "github.com/locker/locker/sqlbackend/mysql"
 	_ "github.com/locker/locker/sqlbackend/postgres"
 )
@@ -169,6 +170,29 @@ func TestURLsOfMySQL(t *testing.T) {
 		{"root:s3cret@tcp(ADDR)/test", "mysql://"},
 		{"mysql://root:s3cret@tcp(ADDR)/test", "in place of tcp("},
 	})
+}
+
+func TestMySQLWarnsOfHostBesideSocket(t *testing.T) {
+	servertest.Long(t)
+	server := servertest.MariaDB(t, servertest.MariaDBOptions{})
+	for url, warnings := range map[string]int{
+		"mysql://root@s3cret.invalid/test?socket=SOCKET":    1, // a mistyped password can end up in the host
+		"mysql+mysqldb://root@ADDR/test?unix_socket=SOCKET": 1, // MySQL's C library would use TCP
+		"mysql://root@localhost/test?socket=SOCKET":         0,
+		"mysql://root@LocalHost:3306/test?socket=SOCKET":    0,
+		"mysql://root@/test?socket=SOCKET":                  0,
+		"mysql://root@:3306/test?socket=SOCKET":             0,
+		"mysql://root@ADDR/test":                            0,
+	} {
+		var log quiettest.Log
+		expanded := strings.NewReplacer("ADDR", server.Addr, "SOCKET", server.Socket).Replace(url)
+		client, err := locker.Open(t.Context(), expanded, locker.WithLogger(log.Logger()))
+		servertest.Must(t, err)
+		servertest.Must(t, client.Close())
+		if got := log.String(); strings.Count(got, "both a socket and a host") != warnings || strings.Contains(got, "s3cret") {
+			t.Errorf("%s: logged %q, want %d warnings and no part of the URL", url, got, warnings)
+		}
+	}
 }
 
 // The parser keeps its own list of this module's schemes. This test finds one that it lacks.

@@ -12,6 +12,7 @@ import (
 
 // ignored lists the parameters of other clients that do not affect locks. One that can select a server,
 // a database or a level of security must not be here. That includes flags, option files and init_command.
+// The exception is allowPublicKeyRetrieval: the driver fetches the server's key even if that is false.
 var ignored = slices.Concat(
 	// Session settings.
 	strings.Fields(`loc time_zone sql_mode autocommit transaction_isolation tx_isolation wait_timeout`),

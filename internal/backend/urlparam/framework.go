@@ -20,7 +20,7 @@ var framework = strings.Fields(`
 	connectTimeout socketTimeout tcpKeepAlive`)
 
 // IsFramework reports whether a parameter only tunes an application's own use of its SQL database.
-// Backends ignore it, so that DATABASE_URL works unchanged. No such parameter selects a server, a
+// Backends ignore it, so that they accept a DATABASE_URL. No such parameter selects a server, a
 // lock or a level of security.
 func IsFramework(name string) bool {
 	return slices.Contains(framework, name) || strings.HasPrefix(name, "variables[")

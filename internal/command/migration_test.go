@@ -76,7 +76,7 @@ func TestMigrationRecipesShareTheirKey(t *testing.T) {
 	if !strings.Contains(string(inGo), `client.Do(ctx, "`+key+`"`) {
 		t.Errorf("the Go recipe does not lock %q, so the two would not exclude each other", key)
 	}
-	for _, page := range []string{"command.md"} {
+	for _, page := range []string{"command.md", "operating.md"} {
 		text, err := os.ReadFile("../../docs/" + page)
 		servertest.Must(t, err)
 		for _, match := range regexp.MustCompile(`--key (\S+) .*/migrate`).FindAllStringSubmatch(string(text), -1) {

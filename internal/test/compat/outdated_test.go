@@ -25,6 +25,10 @@ var outdated = map[*release]map[string]excuse{
 		"etcdbackend.TestOpenDoesNotWaitForAMinority": lateEndpoint,
 		"kubebackend.TestRetryAfter":                  probes,
 	},
+	release8: {
+		"sqlbackend.TestPgxPoolAfterSwitchover": boundedRepeats,
+		"sqlbackend.TestSharedStatements":       releasesFirst,
+	},
 }
 
 // An excuse lets a test fail in one way.
@@ -53,6 +57,14 @@ var (
 	probes = excuse{
 		failure: `^reads were sent at \[0s 3s 6s( 9s){1,2}( 12s){0,2}\],`,
 		reason:  "an outage's probe also reads once the pause has ended, because a running call may leave before its reply",
+	}
+	boundedRepeats = excuse{
+		failure: `extend "large".*read-only|^the statement took 17 connections$`,
+		reason:  "a statement tries 17 connections of a pool of unknown size, and no longer 258",
+	}
+	releasesFirst = excuse{
+		failure: `^the rows were written in the order released,retried,granted$`,
+		reason:  "a release no longer waits behind grants, whose commits may be slow",
 	}
 	failedDial = excuse{
 		failure: `extend "k".*refused`,

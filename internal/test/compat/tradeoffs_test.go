@@ -25,6 +25,15 @@ type tradeoff struct {
 //   - With a release timeout of 1 s, callers that give up leave their keys to expire if the reply to their
 //     group is lost on a PostgreSQL table. A withdrawal waits 3 s for that reply, because on a slow server
 //     its own statements would crowd out other calls.
+//   - If the reply to a group of releases is lost, Release returns nil for a lost lock whose row looks like
+//     a successor's: the key has been granted again and, on MySQL and MariaDB, written during the call. To
+//     report a loss there could compensate work that was finished under its lock.
+//   - On MySQL and MariaDB, a saturated pool takes a third fewer locks than in acf0be7, unless their grants
+//     are shared. Releases formed larger groups behind the grants, but with slow commits they ran out of time.
+//   - After a switchover, one call fails for every 17 stale connections in a pgxpool of unknown size, and more
+//     do if the *sql.DB has a lower limit. To close them all, a call would flood a read-only server with logins.
+//   - On etcd, "break --safe" keeps a dead holder's key for a whole TTL, and for longer if it is interrupted.
+//     It also needs more requests within its time limit. Otherwise a delayed request could admit a second holder.
 var tradeoffs = []tradeoff{
 	{
 		release3, `^permits/wrapped/free=0/`, requests,

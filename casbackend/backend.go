@@ -208,7 +208,7 @@ func (b *Backend) put(ctx context.Context, key string, old Version, rec Record) 
 	return version, err
 }
 
-// timedPutter is a Store whose writes can wait in a queue, which must not use up their TTLs.
+// timedPutter is a Store whose writes can wait in a queue, which need not count against their TTLs.
 type timedPutter interface {
 	// TimedPut is like Put. It also returns a time that MUST precede the sending of the write.
 	TimedPut(ctx context.Context, key string, old Version, rec Record) (_ Version, start time.Time, _ error)

@@ -47,7 +47,7 @@ func (s settings) followsDefault() bool {
 
 // stopWaitingForStandby ends the waits for a standby of the statements that start with $1, if the default
 // no longer asks for one. A reload does not end them, so they would keep their places and their rows.
-// They have already committed on this server, and are repeated at the lower level.
+// They have already committed on this server, and succeed unless checkAcknowledged has them repeated.
 const stopWaitingForStandby = `SELECT pg_cancel_backend(pid) FROM pg_stat_activity
 	WHERE wait_event = 'SyncRep' AND strpos(query, $1) = 1 AND ` + useDefaultLevel + ` IN ('local', 'off')`
 

@@ -181,8 +181,9 @@ func (g *grouper[Request, Reply]) run(ctx context.Context, next *group[Request, 
 	if err != nil {
 		return
 	}
+	ctx, dialed := g.pool.hidden.watchDial(ctx)
 	giveUp := time.AfterFunc(slowConnect+g.pool.pingTime(), func() {
-		if g.pool.owned || !isFull(g.pool.db.Stats()) {
+		if !g.pool.waitsForApplication(dialed.Load()) {
 			next.cancel()
 		}
 	})

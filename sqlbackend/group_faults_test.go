@@ -3,12 +3,14 @@ package sqlbackend_test
 import (
 	"bytes"
 	"context"
+	"database/sql/driver"
 	"errors"
 	"io"
 	"net"
 	"strconv"
 	"strings"
 	"sync/atomic"
+	"syscall"
 	"testing"
 	"time"
 
@@ -100,6 +102,32 @@ func (d database) testGroupWithSilentDial(t *testing.T) {
 	}})
 	b.DropIdle()
 	silent.Store(true)
+	wantGroupToAvoidDial(t, b)
+}
+
+// Like one on a pgxpool, this *sql.DB keeps no idle connections.
+func (d database) testGroupWithSilentDialOfHiddenPool(t *testing.T) {
+	config, err := pgx.ParseConfig(d.server.URL)
+	check(t, err)
+	var silent atomic.Bool
+	dialer := net.Dialer{ControlContext: func(ctx context.Context, _, _ string, _ syscall.RawConn) error {
+		if silent.Swap(false) {
+			<-ctx.Done()
+		}
+		return nil
+	}}
+	config.DialFunc = dialer.DialContext
+	db := stdlib.OpenDB(*config)
+	defer db.Close()
+	db.SetMaxIdleConns(0)
+	b := database{DB: db, dialect: d.dialect}.onApplicationPool(t, "dialing_hidden")
+	silent.Store(true)
+	wantGroupToAvoidDial(t, b)
+}
+
+// wantGroupToAvoidDial checks that the members of a group get through although its dial is silent.
+func wantGroupToAvoidDial(t *testing.T, b *sqlbackend.Backend) {
+	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), 5*time.Second) // half of what the dial takes
 	defer cancel()
 	free := b.TakePlaces()
@@ -115,12 +143,27 @@ func (d database) testGroupWaitsForFullPool(t *testing.T) {
 	b := d.onApplicationPool(t, "crowded")
 	taken, err := d.Conn(t.Context())
 	check(t, err)
+	wantGroupToWait(t, b, func() { check(t, taken.Close()) })
+}
+
+func (d database) testGroupWaitsForFullPgxPool(t *testing.T) {
+	pool := newDemotablePool(t, d, 1)
+	b := pool.backend(t, func(c driver.Conn) driver.Conn { return c }, sqlbackend.Options{Table: "hidden"})
+	taken, err := pool.Acquire(t.Context())
+	check(t, err)
+	defer taken.Release()
+	wantGroupToWait(t, b, taken.Release)
+}
+
+// wantGroupToWait checks that a group stays together until the application returns its connection.
+func wantGroupToWait(t *testing.T, b *sqlbackend.Backend, returnConn func()) {
+	t.Helper()
 	calls := acquireInGroup(t, b, requests("a", "b", "c")...)
 	time.Sleep(2 * sqlbackend.SlowConnect) // the application's query
 	if n := b.Gathered(); n != len(calls) {
 		t.Errorf("%d of %d calls are still in their group", n, len(calls))
 	}
-	check(t, taken.Close())
+	returnConn()
 	wantHeld(t, b, succeed(t, calls...)...)
 }
 

@@ -44,7 +44,7 @@ const grantBacklog = 100 * time.Millisecond
 // withdrawn in time.
 //
 // It is only an estimate, because commits can be much slower than reads. So no lease depends on it:
-// a grant's TTL starts after its wait, and renewals and releases go first.
+// a single grant's TTL starts after its wait, and renewals and releases go first.
 func (s *store) readLimit() int {
 	replyTime := time.Duration(s.pool.replyTime.Load())
 	if replyTime*maxGroup <= grantBacklog {

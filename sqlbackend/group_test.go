@@ -28,6 +28,8 @@ func TestGroups(t *testing.T) {
 	t.Run("RefusedRow", d.testGroupWithRefusedRow)
 	t.Run("FailedCommit", d.testGroupWithFailedCommit)
 	t.Run("SilentDial", d.testGroupWithSilentDial)
+	t.Run("SilentDialOfHiddenPool", d.testGroupWithSilentDialOfHiddenPool)
+	t.Run("FullPgxPool", d.testGroupWaitsForFullPgxPool)
 	t.Run("FullPool", d.testGroupWaitsForFullPool)
 	t.Run("SlowServer", d.testGroupOnSlowServer)
 	t.Run("CanceledCaller", d.testCanceledMember)

@@ -48,17 +48,21 @@ func (h *hiddenPool) trace(ctx context.Context) (_ context.Context, mayRepeat fu
 	if !h.likely() {
 		return ctx, func() bool { return false }
 	}
-	var dialed atomic.Bool
-	// A net.Dialer calls this hook for any protocol.
-	ctx = httptrace.WithClientTrace(ctx, &httptrace.ClientTrace{ConnectStart: func(_, _ string) {
-		dialed.Store(true)
-		h.resetRepeats()
-	}})
+	ctx, dialed := h.watchDial(ctx)
 	untried := cmp.Or(h.db.Stats().MaxOpenConnections, assumedPoolSize)
 	return ctx, func() bool {
 		untried--
 		return untried > 0 && !dialed.Load() && h.repeats.Add(1) <= maxHiddenRepeats
 	}
+}
+
+// watchDial returns a context, and a flag that is set once a net.Dialer has used it, for any protocol.
+func (h *hiddenPool) watchDial(ctx context.Context) (context.Context, *atomic.Bool) {
+	dialed := new(atomic.Bool)
+	return httptrace.WithClientTrace(ctx, &httptrace.ClientTrace{ConnectStart: func(_, _ string) {
+		dialed.Store(true)
+		h.resetRepeats()
+	}}), dialed
 }
 
 func (h *hiddenPool) resetRepeats() { h.repeats.Store(0) }

@@ -27,6 +27,16 @@ func isFull(stats sql.DBStats) bool {
 	return stats.MaxOpenConnections > 0 && stats.InUse >= stats.MaxOpenConnections
 }
 
+// waitsForApplication reports whether a slow request for a connection is queued in the application's pool.
+// A hiddenPool is taken to be full unless the request has dialed.
+func (p *pool) waitsForApplication(dialed bool) bool {
+	if p.owned {
+		return false
+	}
+	hiddenIsFull := p.hidden.likely() && !dialed
+	return hiddenIsFull || isFull(p.db.Stats())
+}
+
 // borrow is p.db.Conn, and notes a shortage in the application's pool.
 func (p *pool) borrow(ctx context.Context) (*sql.Conn, error) {
 	p.hidden.observe()

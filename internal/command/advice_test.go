@@ -207,13 +207,13 @@ func (b lateBackend) Transfer(ctx context.Context, from locker.Lease, to locker.
 }
 
 func TestSafeBreakWaitsForALateBackend(t *testing.T) {
-	for delay, wantFree := range map[time.Duration]bool{0: true, serverTimeout - time.Second: false} {
+	for _, delay := range []time.Duration{0, time.Second, serverTimeout - time.Second} {
 		faketime.Test(t, func(t *testing.T) {
 			b := lateBackend{membackend.New(), delay}
 			defer b.Close()
 			held := servertest.Acquire(t, b, locker.Request{Key: "k", ID: "holder", TTL: time.Hour})
-			if free, err := breakSafely(t.Context(), b, "", "k", held.Token); err != nil || free != wantFree {
-				t.Errorf("with a delay of %v: got %t, %v; want %t", delay, free, err, wantFree)
+			if free, err := breakSafely(t.Context(), b, "", "k", held.Token); err != nil || !free {
+				t.Errorf("with a delay of %v: got %t, %v; want a free key", delay, free, err)
 			}
 		})
 	}

@@ -35,9 +35,13 @@ func revoke(ctx context.Context, l locker.Locker, url string, find finder, limit
 	began, replied := time.Now(), time.Now()
 	explained := !showAdvice
 	longest := limit + l.Capabilities().Expiry // so that a TTL as long as the limit is awaited
+	var waitUntil time.Time                    // counts from the look that finds the lock revoked
 	for ctx.Err() == nil {
+		if !r.revoked {
+			waitUntil = time.Now().Add(longest)
+		}
 		free, err := r.advance(ctx)
-		givesUp := err != nil || time.Since(began) > longest
+		givesUp := err != nil || time.Now().After(waitUntil)
 		switch {
 		case free:
 			return true, nil

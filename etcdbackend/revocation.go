@@ -44,7 +44,7 @@ func (b *Backend) seize(ctx context.Context, e queue.Entry, r *request) error {
 	if err != nil {
 		return err
 	}
-	longestPause := r.TTL // a paused server removes no lease, and a longer pause ends the holder's
+	longestPause := r.TTL // a paused server removes no lease, and a longer pause ends the holder's lock
 	latestMove := window.TTL + longestPause + expiryDelay
 	if err := b.replaceLease(ctx, r, latestMove+r.TTL); err != nil {
 		return err

@@ -32,8 +32,10 @@ type tradeoff struct {
 //     are shared. Releases formed larger groups behind the grants, but with slow commits they ran out of time.
 //   - After a switchover, one call fails for every 17 stale connections in a pgxpool of unknown size, and more
 //     do if the *sql.DB has a lower limit. To close them all, a call would flood a read-only server with logins.
-//   - On etcd, "break --safe" keeps a dead holder's key for a whole TTL, and for longer if it is interrupted.
-//     It also needs more requests within its time limit. Otherwise a delayed request could admit a second holder.
+//   - A silent dial holds up a whole group if the application's *sql.DB is also full, or if a pgxpool's custom
+//     dialer hides the dial. Both look like a busy pool, on which the members would fail if they went alone.
+//   - On etcd, "break --safe" and "release" keep a dead holder's key for a whole TTL, and for longer if they are
+//     interrupted. They also need more requests. Otherwise a delayed request could admit a second holder.
 var tradeoffs = []tradeoff{
 	{
 		release3, `^permits/wrapped/free=0/`, requests,

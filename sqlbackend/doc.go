@@ -84,8 +84,9 @@
 //   - A read can see such a commit. So a grant or a claim whose reply was lost counts only once the server
 //     has acknowledged another write that changes its row. Checks: TestCommitThatNoReplicaHas.
 //   - A canceled wait for PostgreSQL's standby ends in success. That counts as a lost reply if the backend
-//     has given up the statement, or sees the server's warning. It cannot see warnings on the
-//     application's pool, so nobody else may cancel a wait there. Checks: TestCanceledWaitForStandby.
+//     has given up the statement, or sees the server's warning. It sees none on the application's pool,
+//     with client_min_messages=error, or after MariaDB's KILL QUERY, which has the same effect. So nobody
+//     else may cancel a wait there. Checks: TestCanceledWaitForStandby.
 //
 // A server can be demoted, and an application can change its own pool's sessions, at any time:
 //

@@ -43,7 +43,7 @@ func (h *hiddenPool) likely() bool {
 // whether the pool may have another stale one, and counts the repeat.
 //
 // A dial ends the repeats early, so that a server that stays read-only does not get a pool's worth of
-// logins from every call. The bound does not depend on it: a busy pool or a custom dialer hides it.
+// logins from every call. A busy pool or a custom dialer hides the dial, and then only the bounds apply.
 func (h *hiddenPool) trace(ctx context.Context) (_ context.Context, mayRepeat func() bool) {
 	if !h.likely() {
 		return ctx, func() bool { return false }

@@ -30,6 +30,7 @@ type tradeoff struct {
 //     report a loss there could compensate work that was finished under its lock.
 //   - On MySQL and MariaDB, a saturated pool takes a third fewer locks than in acf0be7, unless their grants
 //     are shared. Releases formed larger groups behind the grants, but with slow commits they ran out of time.
+//     It takes about a fifth fewer if replies take over a second and connections keep being reset.
 //   - After a switchover, one call fails for every 17 stale connections in a pgxpool of unknown size, and more
 //     do if the *sql.DB has a lower limit. To close them all, a call would flood a read-only server with logins.
 //   - A silent dial holds up a whole group if the application's *sql.DB is also full, or if a pgxpool's custom

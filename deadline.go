@@ -65,7 +65,7 @@ func (l *Lock) accept(lease Lease, before, now clock.Reading) {
 	l.validity.deadline = l.expiry().Add(-l.margin())
 	l.renewals.failed = false
 	l.renewals.warned = false
-	l.evidence = evidence{stalledBefore: l.client.renewer.Stalled(now.Mono)}
+	l.evidence.reset()
 }
 
 // updateLease copies the fields that a renewal may change. The caller holds l.mu.

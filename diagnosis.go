@@ -13,31 +13,66 @@ import (
 	"github.com/locker/locker/internal/clock"
 )
 
-const (
-	// negligibleDivisor divides the TTL into a delay that is too short to explain an expiry.
-	negligibleDivisor = 15
-	// decisiveDivisor divides the time that renewals had into a stall that may explain it alone. Only a
-	// part of each stall is seen.
-	decisiveDivisor = 3
-)
+// negligibleDivisor divides the TTL into a delay that is too short to explain an expiry.
+const negligibleDivisor = 15
 
 // evidence is what has happened to a Lock's renewals since the last success. It only explains an
 // expiry, and decides nothing.
 type evidence struct {
-	pendingSince  time.Time     // when the first renewal after the latest result began; zero if none has
-	idleSince     time.Time     // when the latest renewal failed or was interrupted, unless another has begun since
-	lastErr       error         // the latest error that says something about the server
-	stalledBefore time.Duration // the scheduler's Stalled at that success
+	pendingSince time.Time // when the first renewal after the latest result began; zero if none has
+	idleSince    time.Time // when the latest renewal failed or was interrupted, unless another has begun since
+	lastError    string    // the text of the latest error that says something about the server
+}
+
+// noteAttempt records that a renewal has begun.
+func (e *evidence) noteAttempt(at time.Time) {
+	if e.pendingSince.IsZero() {
+		e.pendingSince = at
+	}
+	e.idleSince = time.Time{}
+}
+
+// noteReply records that a renewal has succeeded, whether or not it moves the deadline.
+func (e *evidence) noteReply() { e.pendingSince = time.Time{} }
+
+// noteInterruption records that a renewal was given up before it had a result.
+func (e *evidence) noteInterruption(at time.Time, err error) {
+	e.idleSince = at
+	if errors.Is(err, ErrUnavailable) { // the backend says what it was waiting for
+		e.lastError = serverPart(err)
+	}
+}
+
+// noteFailure records that a renewal has ended with an error.
+func (e *evidence) noteFailure(at time.Time, err error) {
+	e.pendingSince = time.Time{}
+	e.idleSince = at
+	e.lastError = serverPart(err)
+}
+
+// reset forgets what came before a new lease.
+func (e *evidence) reset() { *e = evidence{} }
+
+// serverPart returns the text of a renewal's error without the key, and without the cancellation by
+// which a retry has replaced it.
+func serverPart(err error) string {
+	if outer, ok := errors.AsType[*Error](err); ok && outer.Err != nil {
+		err = outer.Err
+	}
+	return strings.TrimPrefix(err.Error(), context.Canceled.Error()+": ")
 }
 
 // diagnosis says why a lock was not renewed. It is put into words only on demand, because thousands of
 // locks can expire at once, and each must cancel its work without delay.
+//
+// It must hold only plain values. An error could lead to its request's context, and from there to the
+// LostError, which would then never leave [causes].
 type diagnosis struct {
 	evidence
 	at         time.Time     // when it was made
 	age        time.Duration // of the lease
-	dueFor     time.Duration // how long a renewal had been due, or possible
-	stall      time.Duration // see stalledFor
+	interval   time.Duration // the age at which a renewal was due
+	stall      time.Duration // see longestStall
 	negligible time.Duration
 	failed     bool // a renewal has ended with an error
 	heartbeat  bool
@@ -49,43 +84,36 @@ func (l *Lock) diagnose(now clock.Reading) *diagnosis {
 		evidence:   l.evidence,
 		at:         now.Mono,
 		age:        l.leaseAge(now),
-		dueFor:     now.Mono.Sub(l.lease.Start) - l.term().Interval,
-		stall:      l.stalledFor(now),
+		interval:   l.term().Interval,
+		stall:      l.longestStall(now),
 		negligible: l.lease.TTL / negligibleDivisor,
 		failed:     l.renewals.failed,
 		heartbeat:  l.isRenewed(),
 	}
 }
 
-// String lists the facts, and starts with the weightiest.
+// String lists what has become of the renewals, the last error and any stall. It does not choose among
+// them, because a server can fail while the process is busy.
 func (d *diagnosis) String() string {
-	stalled := d.stall > d.negligible
-	stallDecides := stalled && d.stall > d.dueFor/decisiveDivisor
-	stall := fmt.Sprintf("the process was paused or too busy for at least %v", rounded(d.stall))
-	facts := d.renewals(stallDecides)
-	switch {
-	case stallDecides:
-		facts = stall + "; " + facts
-	case stalled:
-		facts += "; " + stall
+	text := fmt.Sprintf("not renewed for %v: %s", rounded(d.age), d.renewals())
+	if d.lastError != "" {
+		text += "; last error: " + strings.ReplaceAll(d.lastError, "locker: ", "")
 	}
-	blamesServerForStall := stallDecides && !d.failed // the error is that of an interrupted call
-	if d.lastErr != nil && !blamesServerForStall {
-		facts += "; last error: " + serverPart(d.lastErr)
+	if d.stall > d.negligible {
+		text += fmt.Sprintf("; the process was paused or too busy for at least %v", rounded(d.stall))
 	}
-	return fmt.Sprintf("not renewed for %v: %s", rounded(d.age), facts)
+	return text
 }
 
 // renewals says what has become of the renewals.
-func (d *diagnosis) renewals(stallDecides bool) string {
+func (d *diagnosis) renewals() string {
 	pending, pendingFor := !d.pendingSince.IsZero(), d.at.Sub(d.pendingSince)
 	idleFor := d.at.Sub(d.idleSince)
 	callerGaveUp := !d.heartbeat && !d.idleSince.IsZero() && idleFor > d.negligible
+	queuedFor := d.age - d.interval - d.stall // a renewal was due, and the process could have sent it
 	switch {
 	case callerGaveUp:
 		return fmt.Sprintf("Extend failed, and no renewal was asked for in the last %v", rounded(idleFor))
-	case pending && stallDecides: // its reply may have been waiting for the process
-		return fmt.Sprintf("a renewal was pending for %v", rounded(pendingFor))
 	case pending && pendingFor > d.negligible:
 		return fmt.Sprintf("renewals got no reply in the last %v", rounded(pendingFor))
 	case d.failed:
@@ -94,29 +122,19 @@ func (d *diagnosis) renewals(stallDecides bool) string {
 		return fmt.Sprintf("Extend was called only in the last %v", rounded(pendingFor))
 	case !d.heartbeat:
 		return "no renewal was asked for (WithoutHeartbeat)"
-	case !stallDecides && d.dueFor > d.negligible:
+	case queuedFor > d.negligible:
 		return "its renewal was queued behind others that got no reply in time"
 	}
 	return "no renewal was sent in time"
 }
 
-// serverPart returns the text of a renewal's error without the key, and without the cancellation by
-// which a retry has replaced it.
-func serverPart(err error) string {
-	if outer, ok := errors.AsType[*Error](err); ok && outer.Err != nil {
-		err = outer.Err
-	}
-	text := strings.TrimPrefix(err.Error(), context.Canceled.Error()+": ")
-	return strings.ReplaceAll(text, "locker: ", "")
-}
-
-// stalledFor returns the least time for which the process could not run since the last renewal. The
-// caller holds l.mu.
-func (l *Lock) stalledFor(now clock.Reading) time.Duration {
-	starved := l.client.renewer.Stalled(now.Mono) - l.evidence.stalledBefore
+// longestStall returns the longest time for which the process is known not to have run since the
+// lease's Start. The caller holds l.mu.
+func (l *Lock) longestStall(now clock.Reading) time.Duration {
+	delayed := l.client.renewer.LongestStall(l.lease.Start)
 	suspended := l.leaseAge(now) - now.Mono.Sub(l.lease.Start)
 	noticedLate := -l.left(now)
-	return max(starved+suspended, noticedLate)
+	return max(delayed, suspended, noticedLate)
 }
 
 // rounded drops the digits that would only distract a reader.

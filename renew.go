@@ -178,10 +178,7 @@ func (l *Lock) beginAttempt(a *renewalAttempt, now clock.Reading) Lease {
 	a.lock = l
 	a.err = l.end
 	a.deadline = l.validity.deadline
-	if l.evidence.pendingSince.IsZero() {
-		l.evidence.pendingSince = now.Mono
-	}
-	l.evidence.idleSince = time.Time{}
+	l.evidence.noteAttempt(now.Mono)
 	if term := l.term(); term.Interval > 0 {
 		a.late = max(now.Mono.Sub(term.Start)-term.Interval, 0)
 	}
@@ -229,7 +226,7 @@ func (l *Lock) applyAttempt(a *renewalAttempt, call renewalCall) {
 		a.err = errSuspended
 	case a.err == nil:
 		a.outcome = renewal.Renewed
-		l.evidence.pendingSince = time.Time{}
+		l.evidence.noteReply()
 		if a.fresh.Start.After(l.lease.Start) { // replies can arrive out of order
 			l.shard = a.shard
 			l.accept(a.fresh, call.before, call.after)
@@ -238,16 +235,11 @@ func (l *Lock) applyAttempt(a *renewalAttempt, call renewalCall) {
 		a.outcome = renewal.Abandoned
 	case call.interrupted != nil:
 		a.outcome = renewal.Abandoned
-		l.evidence.idleSince = call.after.Mono
-		if errors.Is(a.err, ErrUnavailable) { // the backend says what it was waiting for
-			l.evidence.lastErr = a.err
-		}
+		l.evidence.noteInterruption(call.after.Mono, a.err)
 	default:
 		a.outcome = renewal.Failed
 		l.renewals.failed = true
-		l.evidence.lastErr = a.err
-		l.evidence.pendingSince = time.Time{}
-		l.evidence.idleSince = call.after.Mono
+		l.evidence.noteFailure(call.after.Mono, a.err)
 	}
 }
 

@@ -65,7 +65,7 @@ func TestSuspend(t *testing.T) {
 	s.Env = append(s.Env, suspendedMachine+"=1")
 	began := time.Now()
 	s.begin()
-	s.ends(exitLost, "s: the process was paused or too busy")
+	s.ends(exitLost, "; the process was paused or too busy")
 	if took := time.Since(began); took > 10*time.Second {
 		t.Errorf("the command ended %v after its begin, on a machine that then slept through its TTL", took)
 	}

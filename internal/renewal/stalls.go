@@ -1,15 +1,21 @@
 package renewal
 
 import (
+	"slices"
 	"sync"
 	"time"
 
 	"github.com/locker/locker/internal/pace"
 )
 
-// minStall is the shortest delay that counts as a stall. Every timer is slightly late, and those
-// delays must not add up.
+// minStall is the shortest delay that counts as a stall. Every timer is slightly late.
 const minStall = 50 * time.Millisecond
+
+// A stall is one stretch of time in which the process could not run.
+type stall struct {
+	end    time.Time
+	length time.Duration
+}
 
 // stalls measures the time in which the process could not run. A pause shows in how late the
 // Scheduler's timer fires. A lack of processor time does not, because Go runs a timer's function
@@ -21,8 +27,7 @@ type stalls struct {
 	alarm    time.Time     // when the timer should fire; zero if it is stopped
 	yielding time.Time     // when the yield in progress began; zero if there is none
 	turn     time.Duration // how long the latest yield took
-	total    time.Duration // of the stalls up to counted
-	counted  time.Time
+	longest  []stall       // those that no later one has matched, so their lengths fall
 }
 
 // setAlarm notes when the timer should fire next, or with a zero time that it has fired.
@@ -30,7 +35,7 @@ func (s *stalls) setAlarm(at time.Time) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	now := time.Now()
-	s.count(now)
+	s.record(now)
 	s.alarm = at
 	if !at.IsZero() && at.Before(now) { // a slow server can make a renewal due in the past
 		s.alarm = now
@@ -48,7 +53,7 @@ func (s *stalls) measureTurn() {
 	s.mu.Unlock()
 	s.yield()
 	s.mu.Lock()
-	s.count(time.Now())
+	s.record(time.Now())
 	s.turn = time.Since(s.yielding)
 	s.yielding = time.Time{}
 }
@@ -65,25 +70,31 @@ func (s *stalls) mayHideReply(sent, now time.Time) bool {
 	return now.Sub(sent) < pace.TurnsPerReply*turn
 }
 
-// count brings the total up to now. The caller holds s.mu.
-func (s *stalls) count(now time.Time) {
-	var stall time.Duration
+// record notes the stall in progress, if there is one. The caller holds s.mu.
+func (s *stalls) record(now time.Time) {
+	current := stall{end: now}
 	for _, since := range []time.Time{s.alarm, s.yielding} {
 		if !since.IsZero() {
-			stall = max(stall, now.Sub(since))
+			current.length = max(current.length, now.Sub(since))
 		}
 	}
-	if stall >= minStall && now.After(s.counted) {
-		s.total += min(stall, now.Sub(s.counted))
-		s.counted = now
+	if current.length < minStall {
+		return
 	}
+	s.longest = slices.DeleteFunc(s.longest, func(earlier stall) bool { return earlier.length <= current.length })
+	s.longest = append(s.longest, current)
 }
 
-// Stalled returns a running total of the time in which the process could not run. It sees only the
-// stalls that meet a renewal. Unlike the other methods, it never waits for the Scheduler.
-func (s *Scheduler[T]) Stalled(now time.Time) time.Duration {
+// LongestStall returns the longest stretch since the given time in which the process could not run. It
+// sees only the stalls that meet a renewal, so their sum would grow with the number of locks. Unlike
+// the other methods, it never waits for the Scheduler.
+func (s *Scheduler[T]) LongestStall(since time.Time) (longest time.Duration) {
 	s.stalls.mu.Lock()
 	defer s.stalls.mu.Unlock()
-	s.stalls.count(now)
-	return s.stalls.total
+	s.stalls.record(time.Now())
+	for _, past := range s.stalls.longest {
+		partSince := min(past.length, past.end.Sub(since))
+		longest = max(longest, partSince)
+	}
+	return longest
 }

@@ -3,13 +3,16 @@ package client_test
 import (
 	"context"
 	"errors"
+	"fmt"
 	"log/slog"
 	"regexp"
+	"runtime"
 	"strconv"
 	"strings"
 	"sync/atomic"
 	"testing"
 	"time"
+	"weak"
 
 	"github.com/locker/locker"
 	"github.com/locker/locker/internal/faketime"
@@ -22,6 +25,10 @@ func TestExpirySaysWhy(t *testing.T) {
 		}
 		return hung
 	}
+	awaitsConnection := func(ctx context.Context, _ func() (locker.Lease, error)) (locker.Lease, error) {
+		<-ctx.Done()
+		return locker.Lease{}, fmt.Errorf("%w: %w: connection refused", ctx.Err(), locker.ErrUnavailable)
+	}
 	for name, c := range map[string]struct {
 		fates     func(int) fate
 		opts      []locker.Option
@@ -30,7 +37,7 @@ func TestExpirySaysWhy(t *testing.T) {
 	}{
 		"no reply": {fates: always(hung), want: `8.9s: renewals got no reply in the last 5.9s`},
 		"failed":   {fates: always(answers(locker.ErrUnavailable)), want: `8.9s: renewals failed; last error: server unavailable`},
-		"paused":   {suspendAt: time.Second, want: `1m1s: the process was paused or too busy for at least 1m0s; no renewal was sent in time`},
+		"paused":   {suspendAt: time.Second, want: `1m1s: no renewal was sent in time; the process was paused or too busy for at least 1m0s`},
 		"not asked for": {
 			opts: []locker.Option{locker.WithoutHeartbeat()},
 			want: `8.9s: no renewal was asked for \(WithoutHeartbeat\)`,
@@ -38,11 +45,16 @@ func TestExpirySaysWhy(t *testing.T) {
 		"failed, and then no reply": {fates: failsThenHangs, want: `8.9s: renewals got no reply in the last 5.\ds; last error: connection refused`},
 		"paused during a renewal": {
 			fates: always(hung), suspendAt: 4 * time.Second,
-			want: `1m4s: the process was paused or too busy for at least 1m0s; a renewal was pending for 1s`,
+			want: `1m4s: renewals got no reply in the last 1s; the process was paused or too busy for at least 1m0s`,
+		},
+		"paused in an outage": {
+			fates: always(awaitsConnection), suspendAt: 8 * time.Second,
+			want: `1m8s: renewals got no reply in the last 5s; last error: server unavailable: connection refused; ` +
+				`the process was paused or too busy for at least 1m0s`,
 		},
 		"an earlier failure is forgotten": {
 			fates: first(refused), suspendAt: 5 * time.Second,
-			want: `1m1.\ds: the process was paused or too busy for at least 1m0s; no renewal was sent in time`,
+			want: `1m1.\ds: no renewal was sent in time; the process was paused or too busy for at least 1m0s`,
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -137,6 +149,33 @@ func TestRenewalUnansweredAtTheDeadlineIsObserved(t *testing.T) {
 			equal(t, "failed renewals, the oldest and the latest", failed.Load(), 2)
 		})
 	}
+}
+
+// requestError keeps the context of its request, as the errors of the AWS SDK do.
+type requestError struct{ ctx context.Context }
+
+func (requestError) Error() string { return "slow down" }
+
+func TestCauseDoesNotKeepItsLossInMemory(t *testing.T) {
+	var loss weak.Pointer[locker.LostError]
+	faketime.Test(t, func(t *testing.T) {
+		s, client := setup(t)
+		s.on("extend", always(func(ctx context.Context, _ func() (locker.Lease, error)) (locker.Lease, error) {
+			return locker.Lease{}, requestError{ctx}
+		}))
+		l := acquire(t, client)
+		<-l.Done()
+		lost, _ := errors.AsType[*locker.LostError](l.Err())
+		equal(t, "names the error", strings.HasSuffix(lost.Error(), "last error: slow down"), true)
+		loss = weak.Make(lost)
+	})
+	for range 10 { // pools keep their values for more than one collection
+		runtime.GC()
+		if loss.Value() == nil {
+			return
+		}
+	}
+	t.Error("the loss is still in memory after its Client was closed")
 }
 
 // errStaticLoss is not on the heap.

@@ -99,7 +99,7 @@ func (l *Lock) onTimer() {
 			l.renewals.warned = true
 			l.client.work.Go(func() { l.settings.warn(l) })
 		}
-		l.resetTimer(now)
+		l.resetTimer()
 	case stateLost, stateMinHold:
 		// If the cleanup is not due yet, scheduleCleanup has set the timer for it.
 		if !now.Mono.Before(l.cleanAt) {
@@ -109,10 +109,12 @@ func (l *Lock) onTimer() {
 }
 
 // resetTimer schedules the next onTimer of a valid lock. The caller holds l.mu.
-func (l *Lock) resetTimer(now clock.Reading) { l.timer.Reset(l.untilNextCheck(now)) }
+func (l *Lock) resetTimer() { l.timer.Reset(l.untilNextCheck()) }
 
-// untilNextCheck returns the time until onTimer must look at a valid lock again.
-func (l *Lock) untilNextCheck(now clock.Reading) time.Duration {
+// untilNextCheck returns the time until onTimer must look at a valid lock again. It reads the
+// clock itself, because a pause since the caller's reading would make the timer late by as much.
+func (l *Lock) untilNextCheck() time.Duration {
+	now := l.client.clock.Now()
 	next := min(l.left(now), l.untilWarning(now), l.lease.TTL/checksPerTTL)
 	if l.settings.maxHold > 0 {
 		untilMaxHold := l.settings.maxHold - l.hold.elapsed(now)

@@ -89,6 +89,6 @@ func (l *Lock) activate(lease Lease, before, now clock.Reading) error {
 	if l.admitted {
 		l.client.queue.hold(l)
 	}
-	l.timer = time.AfterFunc(l.untilNextCheck(now), l.onTimer)
+	l.timer = time.AfterFunc(l.untilNextCheck(), l.onTimer)
 	return nil
 }

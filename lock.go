@@ -72,7 +72,7 @@ func (l *Lock) startHold(now clock.Reading) {
 	l.hold = holdTime{start: now}
 	l.loseIfDue(now)
 	if l.state == stateValid {
-		l.resetTimer(now)
+		l.resetTimer()
 	}
 }
 

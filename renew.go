@@ -207,7 +207,7 @@ func (l *Lock) endAttempt(a *renewalAttempt, call renewalCall) renewal.Result {
 		l.loseIfDue(call.after) // the new lease may be shorter than the old one
 	}
 	if l.state == stateValid {
-		l.resetTimer(call.after)
+		l.resetTimer()
 	} else {
 		a.err = l.end
 	}

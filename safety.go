@@ -25,7 +25,8 @@ package locker
 //     TestTimerAloneEndsTheWork, TestShorterLeaseEndsTheLockSooner.
 //   - The timer cancels the lock's context and the work's at the deadline or the maximum hold, without
 //     help from the backend or the scheduler. It is set at the grant, after each renewal, and each time
-//     it fires. Checks: TestTimerAloneEndsTheWork, TestShorterLeaseEndsTheLockSooner, TestMaxHold.
+//     it fires, always from a fresh reading of the clock. Checks: TestTimerAloneEndsTheWork,
+//     TestShorterLeaseEndsTheLockSooner, TestMaxHold, TestPauseAfterAReplyDoesNotDelayTheTimer.
 //   - Err reads the clock, because a timer can be late. So does the Err of the work's context, for each
 //     lock that encloses it. Checks: TestErrAfterASuspendNeedsNoGoroutine,
 //     TestNestedLeadSeesTheOuterLockExpireInASuspend, TestDoAllCompensatesOnce.

@@ -78,6 +78,37 @@ func TestTimerAloneEndsTheWork(t *testing.T) {
 	}
 }
 
+// pausingShards pauses the Client between a reply and its use, where it asks for the lease's shard.
+type pausingShards struct {
+	*spy
+	pause time.Duration
+}
+
+func (p *pausingShards) Shard(locker.Lease) string {
+	time.Sleep(p.pause)
+	return ""
+}
+
+func TestPauseAfterAReplyDoesNotDelayTheTimer(t *testing.T) {
+	const pause = trust - time.Second
+	t.Run("acquire", func(t *testing.T) {
+		bubble(t, func(t *testing.T) {
+			s := &pausingShards{spy: newSpy(t), pause: pause}
+			l := acquire(t, newClient(t, s), locker.WithoutHeartbeat())
+			s.closesAt(l.Done(), trust)
+		})
+	})
+	t.Run("extend", func(t *testing.T) {
+		bubble(t, func(t *testing.T) {
+			s := &pausingShards{spy: newSpy(t)}
+			l := acquire(t, newClient(t, s), locker.WithoutHeartbeat())
+			s.pause = pause
+			equal(t, "Extend", l.Extend(t.Context()), nil)
+			s.closesAt(l.Done(), trust)
+		})
+	})
+}
+
 func TestDoubtfulGrantIsRefused(t *testing.T) {
 	for name, arrange := range map[string]func(n *napping, op string){
 		"late": func(n *napping, op string) { n.on(op, first(deaf(0, trust))) },

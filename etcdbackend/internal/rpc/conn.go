@@ -20,6 +20,7 @@ import (
 
 	"github.com/locker/locker"
 	"github.com/locker/locker/internal/backend"
+	"github.com/locker/locker/internal/pace"
 )
 
 // connectGrace is how long Connect waits for a redial after every endpoint has failed.
@@ -49,11 +50,12 @@ type Conn struct {
 	probing   atomic.Bool // a probe is running
 	dialer    atomic.Pointer[Dialer]
 	redials   redials
+	catchUp   func(due time.Time) // pace.CatchUp, except in tests
 }
 
 // NewConn returns a Conn for a client that has a gRPC connection.
 func NewConn(client *clientv3.Client) *Conn {
-	c := &Conn{client: client, gate: backend.NewGate()}
+	c := &Conn{client: client, gate: backend.NewGate(), catchUp: pace.CatchUp}
 	c.Renewals = c.newLane(32)
 	c.Checks = c.newLane(16)
 	c.Releases = c.newLane(32)

@@ -37,25 +37,21 @@ func (c *Conn) probe() {
 			requests.Go(func() { _, _ = members.Status(ctx, &pb.StatusRequest{}) }) // any reply ends the silence
 		}
 
-		if !awaitReplies(ctx) || len(stillSilent()) == 0 {
+		due := time.Now().Add(hedgeDelay) // a healthy member has replied by then
+		if !pace.Sleep(ctx, hedgeDelay) {
+			return
+		}
+		c.catchUp(due)
+		if len(stillSilent()) == 0 {
 			return
 		}
 
+		// Replies on new connections show that this process can read, so it need not catch up again.
 		allReply := !slices.Contains(c.clusterIDs(ctx), 0)
-		if allReply && awaitReplies(ctx) {
+		if allReply && pace.Sleep(ctx, hedgeDelay) {
 			for _, conn := range stillSilent() {
 				_ = conn.Close()
 			}
 		}
 	})
-}
-
-// awaitReplies waits as long as a healthy member takes to reply. It reports whether ctx is still live.
-func awaitReplies(ctx context.Context) bool {
-	due := time.Now().Add(hedgeDelay)
-	if !pace.Sleep(ctx, hedgeDelay) {
-		return false
-	}
-	pace.CatchUp(due)
-	return true
 }

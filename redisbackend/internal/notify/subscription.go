@@ -55,7 +55,7 @@ func (s Subscription) Run(ctx context.Context) {
 			retries = 0
 			refusals = 0
 			delay = reconnectBackoff.Min
-		case transport.IsRefusal(err.Error()):
+		case transport.IsRefusal(err):
 			s.OnSubscribe(false)
 			refusals++
 			delay = refusedDelay

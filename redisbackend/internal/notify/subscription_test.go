@@ -64,3 +64,28 @@ func TestRefusedSubscriptionIsRetriedRarely(t *testing.T) {
 		}
 	})
 }
+
+type errorReply string
+
+func (r errorReply) Error() string { return string(r) }
+func (errorReply) RedisError()     {}
+
+// fullSource replies as recent versions of Redis do when they are out of memory.
+type fullSource struct{ attempts int }
+
+func (s *fullSource) Subscribe(context.Context, string) (transport.Subscription, error) {
+	s.attempts++
+	return transport.Subscription{}, errorReply("OOM command not allowed when used memory > 'maxmemory'.")
+}
+
+func TestFullServerIsRetriedLikeAnOutage(t *testing.T) {
+	faketime.Test(t, func(t *testing.T) {
+		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+		defer cancel()
+		source := new(fullSource)
+		Subscription{Source: source, OnSubscribe: func(bool) { t.Error("the outage was reported as a refusal") }}.Run(ctx)
+		if source.attempts < 60 || source.attempts > 125 {
+			t.Errorf("%d attempts in a minute, want one or two a second", source.attempts)
+		}
+	})
+}

@@ -165,7 +165,7 @@ func (s *Server) checkCommands(cmds []*redis.Cmd) error {
 		switch err := cmd.Err(); {
 		case transport.HasCode(err, "NOPERM") && strings.Contains(err.Error(), "to access"):
 			s.noKeys = true // the user may be limited to certain locks
-		case err != nil && transport.IsRefusal(err.Error()):
+		case transport.IsRefusal(err):
 			missing = append(missing, strings.ToUpper(cmd.Name()))
 		case transport.IsUnrecognized(err):
 			s.reject(strings.ToUpper(cmd.Name()), err)
@@ -176,7 +176,7 @@ func (s *Server) checkCommands(cmds []*redis.Cmd) error {
 		command, err := failures[i], scriptReply(failures[i+1])
 		unrecognized := transport.IsUnrecognized(err)
 		switch {
-		case !unrecognized && !transport.IsRefusal(err.Error()):
+		case !unrecognized && !transport.IsRefusal(err):
 		case command == "PUBLISH":
 			s.refused[command] = err
 		case unrecognized:

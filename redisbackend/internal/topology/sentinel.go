@@ -206,7 +206,7 @@ func (s *sentinel) isPrimary(ctx context.Context, addr string) bool {
 		return client.Do(ctx, "hello").Slice() // unlike ROLE and INFO, it needs no permission
 	})
 	if err != nil {
-		return transport.IsRefusal(err.Error()) // the command may have been renamed
+		return transport.IsRefusal(err) // the command may have been renamed
 	}
 	role := slices.Index(fields, "role") + 1
 	return role < len(fields) && fields[role] != "replica"

@@ -57,9 +57,13 @@ func HasCode(err error, codes ...string) bool {
 	})
 }
 
-// IsRefusal reports whether an error message says that a command is disabled or not permitted.
-func IsRefusal(message string) bool {
-	return containsAny(strings.ToLower(message), "noperm", "acl failure", "no permissions",
+// IsRefusal reports whether err says that a command is disabled or not permitted. An outage is no
+// refusal, although a full server also says "command not allowed".
+func IsRefusal(err error) bool {
+	if err == nil || isTemporary(err) {
+		return false
+	}
+	return containsAny(strings.ToLower(err.Error()), "noperm", "acl failure", "no permissions",
 		"user executing the script", "unknown command", "unknown redis command", "unknown valkey command",
 		"not allowed", "unsupported command")
 }
@@ -70,7 +74,7 @@ func IsUnrecognized(err error) bool {
 	if !IsReply(err) {
 		return false
 	}
-	known := IsRefusal(err.Error()) || isDefinite(err) || isTemporary(err)
+	known := IsRefusal(err) || isDefinite(err) || isTemporary(err)
 	return !known
 }
 
@@ -223,7 +227,7 @@ func Explain(err error) error {
 	if isTemporary(err) {
 		return backend.Unavailable(err)
 	}
-	if IsReply(err) && IsRefusal(err.Error()) {
+	if IsReply(err) && IsRefusal(err) {
 		return backend.Permanent(err)
 	}
 	return err

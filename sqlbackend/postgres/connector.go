@@ -6,7 +6,6 @@ import (
 	"database/sql/driver"
 	"errors"
 	"net"
-	"slices"
 	"strings"
 	"sync/atomic"
 	"time"
@@ -78,10 +77,8 @@ func newConnector(config pgx.ConnConfig) *connector {
 
 // splitHosts returns a configuration for each host. A host may have fallbacks with other TLS settings.
 func splitHosts(config pgx.ConnConfig) []pgx.ConnConfig {
-	first := &pgconn.FallbackConfig{Host: config.Host, Port: config.Port, TLSConfig: config.TLSConfig}
-	all := slices.Insert(slices.Clone(config.Fallbacks), 0, first)
 	var hosts []pgx.ConnConfig
-	for i, f := range all {
+	for i, f := range pgurl.Attempts(&config.Config) {
 		sameHost := f.Host == config.Host && f.Port == config.Port // as the previous one
 		if i > 0 && sameHost {
 			last := &hosts[len(hosts)-1]

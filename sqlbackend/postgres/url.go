@@ -26,6 +26,7 @@ func open(ctx context.Context, cfg locker.Config) (locker.Locker, error) {
 	if err != nil {
 		return nil, err
 	}
+	settings.SeveralHosts = pgurl.HasSeveralHosts(&config.Config)
 	l, err := settings.Open(ctx, newConnector(*config), sqlbackend.Postgres)
 	return l, pgurl.Explain(err, cfg.URL, params)
 }

@@ -63,8 +63,7 @@ func (r *reloader) reload() {
 // withRoots yields each host whose TLS configuration has root certificates.
 func withRoots(config *pgconn.Config) iter.Seq2[string, *tls.Config] {
 	return func(yield func(string, *tls.Config) bool) {
-		first := []*pgconn.FallbackConfig{{Host: config.Host, TLSConfig: config.TLSConfig}}
-		for _, f := range append(first, config.Fallbacks...) {
+		for _, f := range Attempts(config) {
 			hasRoots := f.TLSConfig != nil && f.TLSConfig.RootCAs != nil
 			if hasRoots && !yield(f.Host, f.TLSConfig) {
 				return

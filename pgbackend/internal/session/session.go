@@ -14,6 +14,7 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"github.com/locker/locker/internal/backend/pgerr"
+	"github.com/locker/locker/internal/backend/pgurl"
 	"github.com/locker/locker/internal/backend/sqlerr"
 	"github.com/locker/locker/pgbackend/internal/query"
 	"github.com/locker/locker/pgbackend/internal/wire"
@@ -62,13 +63,20 @@ type Dialer struct {
 
 	probed      atomic.Bool // the pooler has passed the probe
 	quarantined sync.WaitGroup
+
+	// first is the host that was reached after a silent one, or nil. Later sessions start there, because
+	// an acquire may not have the time to wait for the silent host again.
+	first atomic.Pointer[pgurl.Host]
 }
 
 // Dial opens and claims a session. It calls notify, which must not block, for each notification.
 func (d *Dialer) Dial(ctx context.Context, t query.Timeout, notify func(string)) (*Session, error) {
 	s, err := d.dial(ctx, t, notify)
 	if wasReset(err) { // once, that is not an outage
-		return d.dial(ctx, t, notify)
+		s, err = d.dial(ctx, t, notify)
+	}
+	if err != nil || s.ReadOnly { // that host may hide a better one, because pgx stops at the first that fits
+		d.first.Store(nil)
 	}
 	return s, err
 }
@@ -131,7 +139,18 @@ func (d *Dialer) connect(ctx context.Context, label string, notify func(string))
 	}
 	config.RuntimeParams["application_name"] = label
 	config.RuntimeParams["client_encoding"] = "UTF8"
-	return wire.Connect(ctx, &config.Config, notify)
+	if first := d.first.Load(); first != nil {
+		pgurl.StartAt(&config.Config, *first)
+	}
+	began := time.Now()
+	conn, err := wire.Connect(ctx, &config.Config, notify)
+	if err != nil {
+		return nil, err
+	}
+	if metSilentHost := time.Since(began) >= config.ConnectTimeout; metSilentHost {
+		d.first.Store(new(conn.Host))
+	}
+	return conn, nil
 }
 
 // claim checks the server and any pooler before it changes a setting.

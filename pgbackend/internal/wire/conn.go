@@ -27,6 +27,7 @@ import (
 	"github.com/jackc/pgx/v5/pgproto3"
 
 	"github.com/locker/locker/internal/backend/pgerr"
+	"github.com/locker/locker/internal/backend/pgurl"
 )
 
 // ErrEnded is matched by the error of a statement whose connection ended before the reply.
@@ -44,6 +45,8 @@ const (
 type Conn struct {
 	// PID is the process ID from the handshake. Most poolers make one up.
 	PID uint32
+	// Host is the host of the configuration that has accepted the connection.
+	Host pgurl.Host
 
 	socket   net.Conn
 	frontend *pgproto3.Frontend
@@ -76,11 +79,14 @@ func Connect(ctx context.Context, config *pgconn.Config, notify func(payload str
 	if err != nil {
 		return nil, err
 	}
+	reached := conn.ConnectionInfo()
 	hijacked, err := conn.Hijack()
 	if err != nil {
 		return nil, errors.Join(err, conn.Close(ctx))
 	}
-	return start(hijacked, notify), nil
+	c := start(hijacked, notify)
+	c.Host = pgurl.Host{Name: reached.Host, Port: reached.Port}
+	return c, nil
 }
 
 func start(from *pgconn.HijackedConn, notify func(string)) *Conn {

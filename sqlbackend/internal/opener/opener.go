@@ -5,12 +5,15 @@ import (
 	"context"
 	"database/sql"
 	"database/sql/driver"
+	"errors"
 	"log/slog"
 	"time"
 
 	"github.com/locker/locker"
+	"github.com/locker/locker/internal/backend"
 	"github.com/locker/locker/internal/backend/urlparam"
 	"github.com/locker/locker/sqlbackend"
+	"github.com/locker/locker/sqlbackend/internal/dberr"
 )
 
 // Limits for the connections that a URL opens.
@@ -28,6 +31,9 @@ const (
 
 // Settings are the values of the shared URL parameters.
 type Settings struct {
+	// SeveralHosts means that the connector tries hosts in turn, each with a time limit of its own.
+	SeveralHosts bool
+
 	opts     sqlbackend.Options
 	ddl      bool
 	maxConns int
@@ -60,10 +66,29 @@ func (s *Settings) Open(ctx context.Context, connector Connector, dialect sqlbac
 	db.SetMaxIdleConns(s.maxConns)
 	db.SetConnMaxIdleTime(maxIdleTime)
 	db.SetConnMaxLifetime(maxLifetime)
+	if s.SeveralHosts {
+		if err := findHost(ctx, db); err != nil {
+			_ = db.Close() // err says more
+			return nil, backend.Wrap(string(dialect), "open", "", err)
+		}
+	}
 	s.opts.WithoutDDL = !s.ddl
 	b, err := sqlbackend.New(ctx, db, dialect, s.opts)
 	if err != nil {
 		return nil, err
 	}
 	return b, nil
+}
+
+// findHost leaves a first connection in db. Only ctx limits it, because silent hosts could use up the
+// time that sqlbackend.New allows.
+func findHost(ctx context.Context, db *sql.DB) error {
+	conn, err := db.Conn(ctx)
+	switch {
+	case err == nil:
+		return conn.Close()
+	case errors.Is(err, context.DeadlineExceeded), dberr.Classify(err).Outage():
+		return backend.Unavailable(err)
+	}
+	return err
 }

@@ -57,7 +57,7 @@ func benchCommand() *cli.Command {
 			case b.clients < 1 || b.clients > 1000:
 				return usagef("--clients %d: must be between 1 and 1000", b.clients)
 			}
-			b.url = t.url
+			b.target = t
 			ctx, stop := untilSignal(ctx)
 			defer stop()
 			err = b.run(ctx)
@@ -67,7 +67,7 @@ func benchCommand() *cli.Command {
 }
 
 type benchmark struct {
-	url      string
+	target
 	duration time.Duration
 	clients  int
 	prefix   string
@@ -118,16 +118,14 @@ func (b *benchmark) forget(ctx context.Context) error {
 		return nil
 	}
 	ctx = context.WithoutCancel(ctx)
-	opening, cancel := context.WithTimeout(ctx, serverTimeout)
-	defer cancel()
-	client, err := locker.Open(opening, b.url)
+	l, err := b.open(ctx, nil)
 	if err != nil {
 		return err
 	}
-	defer client.Close()
+	defer l.Close()
 	for key := range b.used {
 		forgetting, cancel := context.WithTimeout(ctx, serverTimeout)
-		err := forgetOnceFree(forgetting, client.Locker(), key)
+		err := forgetOnceFree(forgetting, l, key)
 		cancel()
 		if errors.Is(err, errKept) {
 			return nil

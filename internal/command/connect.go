@@ -49,7 +49,11 @@ func parseTarget(raw string) (target, error) {
 		return target{}, &locker.Error{Op: "open", Err: err}
 	}
 	for _, warning := range warnings {
-		advise("%s", warning)
+		if warning == lockurl.StrayQuote { // a host without the quote takes other locks
+			warn("%s", warning)
+		} else {
+			advise("%s", warning)
+		}
 	}
 	return target{raw, parsed}, nil
 }
@@ -139,10 +143,20 @@ func (t target) withoutDDL() target {
 	return t
 }
 
+// triesHostsInTurn reports whether the target is a list of PostgreSQL hosts. It does not ask pgx, which
+// would read the URL's files, and so use up a pipe.
+func (t target) triesHostsInTurn() bool {
+	hosts := cmp.Or(t.parsed.Query().Get("host"), t.parsed.Host, os.Getenv("PGHOST"))
+	return strings.HasPrefix(t.parsed.Scheme, "postgres") && strings.Contains(hosts, ",")
+}
+
 // open makes one attempt to connect. The logger may be nil.
 func (t target) open(ctx context.Context, logger *slog.Logger) (locker.Locker, error) {
-	ctx, cancel := context.WithTimeout(ctx, serverTimeout)
-	defer cancel()
+	if !t.triesHostsInTurn() { // each of those has its own limit, and a silent one could use up this one
+		var cancel context.CancelFunc
+		ctx, cancel = context.WithTimeout(ctx, serverTimeout)
+		defer cancel()
+	}
 	return locker.OpenLocker(ctx, t.url, locker.Config{Logger: logger})
 }
 

@@ -103,6 +103,50 @@ func TestSilentServer(t *testing.T) {
 	}
 }
 
+// A silent host's connect_timeout is as long as the limits of Open, of an acquire and of the command.
+func TestSilentPostgresHostsAreSkipped(t *testing.T) {
+	servertest.Long(t)
+	t.Parallel()
+	server := servertest.Postgres(t, servertest.PostgresOptions{Private: true})
+	silentHost := func() string {
+		listener, err := new(net.ListenConfig).Listen(t.Context(), "tcp", "127.0.0.1:0") // the kernel takes the connections
+		servertest.Must(t, err)
+		t.Cleanup(func() { _ = listener.Close() })
+		return listener.Addr().String()
+	}
+	wantCodes := map[*started]int{}
+	for _, c := range []struct {
+		hosts   []string
+		timeout string
+		want    int
+	}{
+		{[]string{silentHost(), server.Addr}, "14", exitOK},
+		{[]string{silentHost(), silentHost(), silentHost(), server.Addr}, "4", exitOK},
+		{[]string{silentHost(), silentHost()}, "2", exitUnavailable},
+		{[]string{silentHost()}, "600", exitUnavailable},
+	} {
+		_, rest, _ := strings.Cut(strings.Replace(server.URL, server.Addr, strings.Join(c.hosts, ","), 1), ":")
+		for _, scheme := range []string{"postgres:", "postgres+table:"} {
+			url := scheme + rest + "&connect_timeout=" + c.timeout
+			wantCodes[start(t, "/unused", "run", "--url", url, "--key", c.timeout, "--", "true")] = c.want
+		}
+	}
+	for s, want := range wantCodes {
+		s.ends(want, "")
+	}
+}
+
+func TestStrayQuoteIsReportedInAScript(t *testing.T) {
+	t.Parallel()
+	for ending, want := range map[string]int{`"`: 1, "'": 1, "%22": 0} {
+		s := run(t, "/unused", "run", "--url", "file://"+lockFolder(t)+"/app"+ending, "--", "true")
+		s.ends(exitOK, "")
+		if strings.Count(s.output(), "\n") != want || strings.Count(s.output(), "stray quote") != want {
+			t.Errorf("a URL that ends in %s printed %q, want %d warnings", ending, s.output(), want)
+		}
+	}
+}
+
 // A server that refuses clients for now is an outage, and a wrong password is not.
 func TestServerRefusals(t *testing.T) {
 	t.Parallel()

@@ -63,11 +63,18 @@ func (b backend) checkMisplaced(scheme, rest string) error {
 // spaceNamesLock reports whether an untrimmed URL has a space at the end of its prefix or directory.
 // Earlier versions use that space, so neither keeping nor removing it excludes every other process.
 func (b backend) spaceNamesLock(u *url.URL) bool {
-	name := u.Query().Get("prefix")
-	if b.pkg == "etcdbackend" || b.pkg == "filebackend" {
-		name = u.Path
+	name := b.namespace(u)
+	alwaysTrimmed := b.pkg == "s3backend" // it is newer than those versions
+	return name != trim(name) && !alwaysTrimmed
+}
+
+// namespace returns the prefix or directory that u gives to its locks.
+func (b backend) namespace(u *url.URL) string {
+	switch b.pkg {
+	case "etcdbackend", "filebackend", "s3backend":
+		return u.Path
 	}
-	return name != trim(name)
+	return u.Query().Get("prefix")
 }
 
 func missingSlashes(scheme string) error {
@@ -90,13 +97,31 @@ func (b backend) checkSlashes(u *url.URL) error {
 	return nil
 }
 
-// warnings lists what is probably a mistake in u, but may be intended.
-func (b backend) warnings(u *url.URL) (list []string) {
+// StrayQuote is the warning that risks two holders: the backend accepts the URL, but its locks do not
+// exclude those of the URL that was meant.
+const StrayQuote = "the URL ends in a stray quote, so it names other locks than the URL without it: " +
+	"remove it in all processes at once, or keep it as %22 or %27"
+
+// endsInStrayQuote reports whether text, which was parsed as u, ends in a quote that has no partner and
+// becomes part of the prefix or directory.
+func (b backend) endsInStrayQuote(text string, u *url.URL) bool {
+	name := b.namespace(u)
+	return slices.ContainsFunc([]string{`"`, "'"}, func(quote string) bool {
+		unpaired := strings.Count(name, quote)%2 == 1
+		return unpaired && strings.HasSuffix(name, quote) && strings.HasSuffix(text, quote)
+	})
+}
+
+// warnings lists what is probably a mistake in text, which was parsed as u, but may be intended.
+func (b backend) warnings(text string, u *url.URL) (list []string) {
 	if b.port != "" && !namesServer(u) {
 		list = append(list, `the URL has no host after "`+u.Scheme+`://", so the default server is used`)
 	}
 	if u.Fragment != "" {
 		list = append(list, "ignored the end of the URL from #: write # in a value as %23")
+	}
+	if b.endsInStrayQuote(text, u) {
+		return append(list, StrayQuote)
 	}
 	if strings.ContainsAny(u.Path, `"$`) || strings.HasSuffix(u.Path, "'") ||
 		b.network && (strings.ContainsAny(u.Path, ",;&") || strings.Contains(u.Path, "://")) {

@@ -67,7 +67,7 @@ func Parse(raw string, registered []string, foreign ...string) (u *url.URL, warn
 		}
 	}
 	if builtin {
-		warnings = append(warnings, b.warnings(u)...)
+		warnings = append(warnings, b.warnings(text, u)...)
 	}
 	return u, warnings, nil
 }

@@ -21,7 +21,11 @@ type textSource struct {
 	name string // of a function or constant; empty for the whole file
 }
 
-var urlWarnings = []textSource{{"internal/lockurl/mistakes.go", "warnings"}, {"internal/lockurl/parse.go", "Parse"}}
+var urlWarnings = []textSource{
+	{"internal/lockurl/mistakes.go", "warnings"},
+	{"internal/lockurl/mistakes.go", "StrayQuote"},
+	{"internal/lockurl/parse.go", "Parse"},
+}
 
 // indirectWarnings has the sources of every warning whose message is not a literal, by file and
 // expression. One without sources passes on a message that is checked elsewhere, or is not ours.

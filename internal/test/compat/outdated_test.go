@@ -29,6 +29,9 @@ var outdated = map[*release]map[string]excuse{
 		"sqlbackend.TestPgxPoolAfterSwitchover": boundedRepeats,
 		"sqlbackend.TestSharedStatements":       releasesFirst,
 	},
+	release9: {
+		"client.TestExpirySaysWhy": stallLast,
+	},
 }
 
 // An excuse lets a test fail in one way.
@@ -65,6 +68,10 @@ var (
 	releasesFirst = excuse{
 		failure: `^the rows were written in the order released,retried,granted$`,
 		reason:  "a release no longer waits behind grants, whose commits may be slow",
+	}
+	stallLast = excuse{
+		failure: `^got .*; the process was paused or too busy for at least 1m0s`,
+		reason:  "the text of an expiry gives a stall last, after what became of the renewals",
 	}
 	failedDial = excuse{
 		failure: `extend "k".*refused`,

@@ -35,7 +35,8 @@ var (
 	release6 = &release{commit: "95a3b80109f10acf94990273c3e40fd5156acbd7", format: 5}
 	release7 = &release{commit: "97ccf1a0c5387c4b9a806bd9d97b1ca78e1a2894", format: 5}
 	release8 = &release{commit: "acf0be7ea17a03e119d163425f7fba30b4f78f50", format: 5}
-	releases = []*release{release1, release2, release3, release4, release5, release6, release7, release8}
+	release9 = &release{commit: "d595ac4d888a72630e121d2e2ecd807bd1b14e51", format: 5}
+	releases = []*release{release1, release2, release3, release4, release5, release6, release7, release8, release9}
 )
 
 var older = flag.Bool("older", false, "builds every release, and compares behavior with older ones than the latest")

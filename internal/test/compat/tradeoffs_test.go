@@ -32,16 +32,20 @@ type tradeoff struct {
 //     are shared. Releases formed larger groups behind the grants, but with slow commits they ran out of time.
 //     It takes about a fifth fewer if replies take over a second and connections keep being reset.
 //   - After a switchover, one call fails for every 17 stale connections in a pgxpool of unknown size, and more
-//     do if the *sql.DB has a lower limit. To close them all, a call would flood a read-only server with logins.
+//     do if the *sql.DB has a lower limit. A far lower one can cost held locks. To close them all, a call
+//     would flood a read-only server with logins.
 //   - A silent dial holds up a whole group if the application's *sql.DB is also full, or if a pgxpool's custom
 //     dialer hides the dial. Both look like a busy pool, on which the members would fail if they went alone.
 //   - On etcd, "break --safe" and "release" keep a dead holder's key for a whole TTL, and for longer if they are
 //     interrupted. They also need more requests. Otherwise a delayed request could admit a second holder.
-//   - The first Extend of a long outage fails later than in acf0be7: by a second if the server refuses, and by
+//   - The first Extend of a long outage fails later than in acf0be7: by 1 to 2.5 s if the server refuses, and by
 //     5 s on a silent Redis, where the lock may expire meanwhile. Until then the outage looks like a routine event.
 //   - A starved process replaces a dead connection later, because it looks like one whose reply is unread.
+//     On etcd, 16 busy goroutines on two processors make that a second later than in acf0be7.
 //   - If 10,000 locks expire at once, the last is canceled up to 30 ms later than in acf0be7, because each
 //     records its cause first. The default margin is five times as long.
+//   - If all of several PostgreSQL hosts are silent, Open and the command fail after the sum of their timeouts,
+//     and not after 10 s at most as in d595ac4. Until then, the last could be the primary.
 var tradeoffs = []tradeoff{
 	{
 		release3, `^permits/wrapped/free=0/`, requests,

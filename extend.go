@@ -15,8 +15,9 @@ import (
 // deadline.
 //
 // Within ctx and the lock's deadline, Extend gets through a server that is unavailable for a second,
-// or silent for ten. If an outage has already lasted longer, it makes a single attempt. A silent server
-// can keep it waiting until the lock expires, so limit ctx if the work needs time to stop.
+// or silent for ten. If all of the Client's calls have already failed for longer, it makes a single
+// attempt. So on a dead shard of a Redis Cluster, each call takes ten seconds while other shards reply.
+// A silent server can keep it waiting until the lock expires, so limit ctx if the work needs time to stop.
 func (l *Lock) Extend(ctx context.Context) error {
 	err := ctx.Err()
 	if err != nil {

@@ -96,9 +96,9 @@ func (l *Lock) Key() string { return l.lease.Key }
 // Holder returns the label set by [WithHolder].
 func (l *Lock) Holder() string { return l.lease.Holder }
 
-// Token returns the fencing token. It is greater than that of every earlier grant of the key, and
-// renewal does not change it. Present it before you read what you will change and with every
-// write, so that the resource can reject tokens lower than the highest it has seen.
+// Token returns the fencing token. It is greater than that of every earlier grant of the key, unless
+// both are readers, and renewal does not change it. Present it before you read what you will change and
+// with every write, so that the resource can reject tokens lower than the highest it has seen.
 func (l *Lock) Token() uint64 { return l.lease.Token }
 
 // Deadline returns the time until which the lock is valid if no further renewal succeeds. After the

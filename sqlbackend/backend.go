@@ -80,8 +80,10 @@ type Backend struct {
 // before New, and do not set OwnsDB.
 //
 // After a switchover, a call closes the read-only connections that it gets from a pgxpool: about as
-// many as that limit, or 16 without one. If the pool has more, calls fail until all are closed. If
-// you wrap pgx's connector, its connections need a method "Raw() driver.Conn" to be closed.
+// many as that limit, or 16 without one. If the pool has more, calls fail until all are closed. So
+// do renewals, and a limit far below the pool's size can therefore cost held locks.
+//
+// If you wrap pgx's connector, its connections need a method "Raw() driver.Conn" to be closed.
 // Otherwise call the pool's Reset yourself.
 //
 // # Session settings

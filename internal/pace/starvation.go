@@ -11,7 +11,8 @@ const TurnsPerReply = 6
 
 // CatchUp is called before a timer gives up a connection. Time in which this process could not run is
 // no evidence against a connection, because the reply may have arrived without being read. So CatchUp
-// returns once every goroutine has had the turns that a reply needs, and the caller then looks again.
+// yields the processor as often as a reply may have to wait for one, and the caller then looks again.
+// That is an estimate: Go does not promise that any other goroutine runs meanwhile.
 //
 // That takes microseconds if a processor is free. If the timer was late for due, as after a pause of
 // the whole process, CatchUp also makes up for that time, up to [Silence].

@@ -13,8 +13,13 @@ import (
 	"github.com/locker/locker/internal/clock"
 )
 
-// negligibleDivisor divides the TTL into a delay that is too short to explain an expiry.
-const negligibleDivisor = 15
+const (
+	// negligibleDivisor divides the TTL into a wait that is too short to explain an expiry.
+	negligibleDivisor = 15
+	// harmlessDivisor divides the TTL into a stall that is too short for that. It is shorter than such a
+	// wait, because a busy process delays each renewal several times.
+	harmlessDivisor = 30
+)
 
 // evidence is what has happened to a Lock's renewals since the last success. It only explains an
 // expiry, and decides nothing.
@@ -69,26 +74,26 @@ func serverPart(err error) string {
 // LostError, which would then never leave [causes].
 type diagnosis struct {
 	evidence
-	at         time.Time     // when it was made
-	age        time.Duration // of the lease
-	interval   time.Duration // the age at which a renewal was due
-	stall      time.Duration // see longestStall
-	negligible time.Duration
-	failed     bool // a renewal has ended with an error
-	heartbeat  bool
+	at        time.Time     // when it was made
+	age       time.Duration // of the lease
+	interval  time.Duration // the age at which a renewal was due
+	stall     time.Duration // see longestStall
+	ttl       time.Duration // of the lease
+	failed    bool          // a renewal has ended with an error
+	heartbeat bool
 }
 
 // diagnose collects the facts that have kept the deadline from moving. The caller holds l.mu.
 func (l *Lock) diagnose(now clock.Reading) *diagnosis {
 	return &diagnosis{
-		evidence:   l.evidence,
-		at:         now.Mono,
-		age:        l.leaseAge(now),
-		interval:   l.term().Interval,
-		stall:      l.longestStall(now),
-		negligible: l.lease.TTL / negligibleDivisor,
-		failed:     l.renewals.failed,
-		heartbeat:  l.isRenewed(),
+		evidence:  l.evidence,
+		at:        now.Mono,
+		age:       l.leaseAge(now),
+		interval:  l.term().Interval,
+		stall:     l.longestStall(now),
+		ttl:       l.lease.TTL,
+		failed:    l.renewals.failed,
+		heartbeat: l.isRenewed(),
 	}
 }
 
@@ -99,7 +104,7 @@ func (d *diagnosis) String() string {
 	if d.lastError != "" {
 		text += "; last error: " + strings.ReplaceAll(d.lastError, "locker: ", "")
 	}
-	if d.stall > d.negligible {
+	if d.stall > d.ttl/harmlessDivisor {
 		text += fmt.Sprintf("; the process was paused or too busy for at least %v", rounded(d.stall))
 	}
 	return text
@@ -107,14 +112,15 @@ func (d *diagnosis) String() string {
 
 // renewals says what has become of the renewals.
 func (d *diagnosis) renewals() string {
+	negligible := d.ttl / negligibleDivisor
 	pending, pendingFor := !d.pendingSince.IsZero(), d.at.Sub(d.pendingSince)
 	idleFor := d.at.Sub(d.idleSince)
-	callerGaveUp := !d.heartbeat && !d.idleSince.IsZero() && idleFor > d.negligible
+	callerGaveUp := !d.heartbeat && !d.idleSince.IsZero() && idleFor > negligible
 	queuedFor := d.age - d.interval - d.stall // a renewal was due, and the process could have sent it
 	switch {
 	case callerGaveUp:
 		return fmt.Sprintf("Extend failed, and no renewal was asked for in the last %v", rounded(idleFor))
-	case pending && pendingFor > d.negligible:
+	case pending && pendingFor > negligible:
 		return fmt.Sprintf("renewals got no reply in the last %v", rounded(pendingFor))
 	case d.failed:
 		return "renewals failed"
@@ -122,7 +128,7 @@ func (d *diagnosis) renewals() string {
 		return fmt.Sprintf("Extend was called only in the last %v", rounded(pendingFor))
 	case !d.heartbeat:
 		return "no renewal was asked for (WithoutHeartbeat)"
-	case queuedFor > d.negligible:
+	case queuedFor > negligible:
 		return "its renewal was queued behind others that got no reply in time"
 	}
 	return "no renewal was sent in time"

@@ -90,15 +90,20 @@ func TestExpirySaysWhy(t *testing.T) {
 }
 
 func TestBriefPauseDoesNotHideTheSilence(t *testing.T) {
-	faketime.Test(t, func(t *testing.T) {
-		s := &napping{spy: newSpy(t)}
-		s.on("extend", always(hung))
-		l := acquire(t, newClient(t, s))
-		s.suspend(time.Second)
-		<-l.Done()
-		_, cause, _ := strings.Cut(l.Err().Error(), "8.9s: ")
-		equal(t, "cause", cause, "renewals got no reply in the last 4.9s; the process was paused or too busy for at least 1s")
-	})
+	for pause, want := range map[time.Duration]string{
+		ttl / 30: "renewals got no reply in the last 5.6s",
+		ttl / 20: "renewals got no reply in the last 5.5s; the process was paused or too busy for at least 450ms",
+	} {
+		faketime.Test(t, func(t *testing.T) {
+			s := &napping{spy: newSpy(t)}
+			s.on("extend", always(hung))
+			l := acquire(t, newClient(t, s))
+			s.suspend(pause)
+			<-l.Done()
+			_, cause, _ := strings.Cut(l.Err().Error(), "8.9s: ")
+			equal(t, "cause", cause, want)
+		})
+	}
 }
 
 func TestAbandonedExtendIsNoSilence(t *testing.T) {

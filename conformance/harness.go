@@ -22,12 +22,13 @@ type Harness struct {
 	// checks use a TTL of a minute or more, or the backend's longest. A limit below a minute must
 	// be at least 15 s and five times TTL.
 	TTL time.Duration
-	// AtOnce is the number of checks that run concurrently. The default is 16. A lower value takes
-	// longer but needs fewer connections, because each check opens several Lockers. If it is set,
-	// the load checks run after the concurrent checks instead of alongside them.
+	// AtOnce is the number of checks that run concurrently. The default is three times GOMAXPROCS, and
+	// at most 16. A lower value takes longer, but puts less load on the server and needs fewer
+	// connections. The load checks run after the others.
 	AtOnce int
 
-	// Expire removes a lease from the server immediately, without involving its holder.
+	// Expire removes a lease from the server immediately, without involving its holder. Like a real
+	// expiry, it must keep the key's last token.
 	Expire func(ctx context.Context, lease locker.Lease) error
 	// EndWait destroys the server state, such as a session, that keeps a request in the queue while
 	// the client continues to wait. Leave it nil if only the waiter can give up its position.
@@ -85,7 +86,7 @@ type Server struct {
 	Resume  func(context.Context) error // undoes Pause
 	Crash   func(context.Context) error // kills it and starts it with the data it had written
 	Restart func(context.Context) error // shuts it down cleanly and starts it with its data
-	Wipe    func(context.Context) error // kills it and starts it with no data
+	Wipe    func(context.Context) error // kills it and starts it with no data, but with any tables that the backend needs
 	Kill    func(context.Context) error // kills it and leaves it down; unused without Start
 	Start   func(context.Context) error // starts it with its data after Kill
 

@@ -67,6 +67,7 @@ func TestConformance(t *testing.T) {
 	folder := lockFolder(t)
 	operator := open(t, folder)
 	conformance.Run(t, conformance.Harness{
+		AtOnce:        16,
 		TTL:           time.Second,
 		Open:          opener(folder),
 		StrictLoad:    true,

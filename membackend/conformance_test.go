@@ -21,6 +21,7 @@ func TestConformance(t *testing.T) {
 	t.Parallel()
 	store := membackend.NewStore()
 	conformance.Run(servertest.Short(t, quickChecks), conformance.Harness{
+		AtOnce:        16,
 		StrictLoad:    true,
 		StrictRelease: true,
 		Records:       true,

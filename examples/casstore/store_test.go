@@ -18,6 +18,7 @@ import (
 func TestConformance(t *testing.T) {
 	dsn := newDatabase(t) // such as "root@tcp(127.0.0.1:3306)/test", with Schema applied
 	conformance.Run(t, conformance.Harness{
+		AtOnce:        16,
 		Records:       true,
 		StrictRelease: true,
 		Open: func(ctx context.Context, network *conformance.Network) (locker.Locker, error) {

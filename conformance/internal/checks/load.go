@@ -19,27 +19,24 @@ var loadChecks = []check{{
 	name: "load-stall",
 	clause: "Hundreds of locks survive a stall of a quarter of the TTL. Requests, connections and " +
 		"goroutines stay bounded, and return to normal afterwards.",
-	advisory:   loadAdvice,
-	background: true,
-	run:        loadStall,
+	advisory: loadAdvice,
+	run:      loadStall,
 }, {
 	name:     "load-timeouts",
 	clause:   "Calls that time out during a stall do not open more and more connections.",
 	advisory: loadAdvice,
 	run:      loadTimeouts,
 }, {
-	name:       "load-silent-connections",
-	clause:     "If every existing connection goes silent while new ones work, calls succeed again.",
-	advisory:   loadAdvice,
-	background: true,
-	run:        loadSilentConnections,
+	name:     "load-silent-connections",
+	clause:   "If every existing connection goes silent while new ones work, calls succeed again.",
+	advisory: loadAdvice,
+	run:      loadSilentConnections,
 }, {
 	name: "load-starvation",
 	clause: "A client that keeps retaking a key does not starve another, even if it uses short " +
 		"waits or permits.",
-	advisory:   loadAdvice,
-	background: true,
-	run:        loadStarvation,
+	advisory: loadAdvice,
+	run:      loadStarvation,
 }, {
 	name:     "load-uncontended-reader",
 	clause:   "If there is no writer, a reader sends no more requests than a writer does for a free key.",

@@ -116,8 +116,15 @@ func (h Harness) missing(needs need) []string {
 	return names
 }
 
-// atOnce is the default of Harness.AtOnce. It is high because checks mostly wait.
-const atOnce = 16
+// Checks mostly wait, but each opens several connections, and the server usually shares the machine.
+// With more checks than these, a server that starts a process for each connection replies too late.
+const (
+	checksPerProcessor = 3
+	maxDefaultAtOnce   = 16
+)
+
+// defaultAtOnce returns the default of Harness.AtOnce.
+func defaultAtOnce(processors int) int { return min(checksPerProcessor*processors, maxDefaultAtOnce) }
 
 // schedule calls run for each check, and returns when all are done.
 func schedule(checks []check, atOnce int, run func(check)) {
@@ -125,8 +132,8 @@ func schedule(checks []check, atOnce int, run func(check)) {
 	disrupt(checks, run)
 }
 
-// work runs the checks that use the CPUs: the concurrent ones, then those that run alone. A harness
-// that sets a limit may be short of connections, so its load checks wait for the concurrent ones.
+// work runs the checks that use the CPUs: the concurrent ones, then the load checks, which would make
+// those late, and then those that run alone.
 func work(checks []check, limit int, run func(check)) {
 	var concurrent, loads []check
 	var background sync.WaitGroup
@@ -134,7 +141,7 @@ func work(checks []check, limit int, run func(check)) {
 	for _, r := range checks {
 		switch {
 		case r.alone || r.disruptive:
-		case r.advisory == loadAdvice && limit > 0:
+		case r.advisory == loadAdvice:
 			loads = append(loads, r)
 		case r.background:
 			r.othersDone = othersDone
@@ -142,9 +149,6 @@ func work(checks []check, limit int, run func(check)) {
 		default:
 			concurrent = append(concurrent, r)
 		}
-	}
-	if limit <= 0 {
-		limit = atOnce
 	}
 	together(concurrent, limit, run)
 	together(loads, limit, run)
@@ -217,6 +221,9 @@ func newSuite(ctx context.Context, h Harness) (_ *suite, err error) {
 	}
 	if h.TTL <= 0 {
 		h.TTL = 2 * time.Second
+	}
+	if h.AtOnce <= 0 {
+		h.AtOnce = defaultAtOnce(runtime.GOMAXPROCS(0))
 	}
 	s := &suite{Harness: h, slack: slack(), ahead: wallAhead, late: time.Since}
 	ctx, cancel := context.WithTimeout(ctx, s.watchdog())

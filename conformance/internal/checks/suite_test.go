@@ -202,7 +202,16 @@ func TestPollAsksOnceMoreAfterTheEnd(t *testing.T) {
 	})
 }
 
+func TestDefaultAtOnceFitsTheMachine(t *testing.T) {
+	for processors, want := range map[int]int{1: 3, 2: 6, 4: 12, 64: 16} {
+		if got := defaultAtOnce(processors); got != want {
+			t.Errorf("with %d processors, %d checks run at once, want %d", processors, got, want)
+		}
+	}
+}
+
 func TestScheduleRunsChecksThatAreAloneLast(t *testing.T) {
+	const atOnce = 16
 	faketime.Test(t, func(t *testing.T) {
 		var mu sync.Mutex
 		running, most := 0, 0
@@ -242,7 +251,7 @@ func TestScheduleRunsChecksThatAreAloneLast(t *testing.T) {
 }
 
 func TestLoadChecksRespectAtOnce(t *testing.T) {
-	for _, limit := range []int{0, 1, 4, atOnce} {
+	for _, limit := range []int{0, 1, 4, 16} {
 		faketime.Test(t, func(t *testing.T) {
 			var mu sync.Mutex
 			var loads, others, mostLoads int
@@ -264,7 +273,7 @@ func TestLoadChecksRespectAtOnce(t *testing.T) {
 				time.Sleep(time.Second)
 				count(r, -1)
 			})
-			if mixed != (limit == 0) || limit > 0 && mostLoads != min(limit, len(loadChecks)) {
+			if mixed || limit > 0 && mostLoads != min(limit, len(loadChecks)) {
 				t.Errorf("AtOnce %d: %d load checks at once; alongside other checks: %v", limit, mostLoads, mixed)
 			}
 		})

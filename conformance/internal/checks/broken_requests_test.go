@@ -6,6 +6,8 @@ import (
 	"errors"
 	"iter"
 	"sync"
+	"sync/atomic"
+	"time"
 
 	"github.com/locker/locker"
 )
@@ -61,6 +63,29 @@ func withdrawsOnlyArrivals() fault {
 		}
 		f.release = func(ctx context.Context, lease locker.Lease) error {
 			if _, ok := arrived.Load(lease.ID); !ok {
+				return nil
+			}
+			return f.Locker.Release(ctx, lease)
+		}
+	}
+}
+
+// missesConcurrentWithdrawal sometimes ignores a withdrawal whose Acquire is still running, as if each
+// had read a snapshot without the other's write.
+func missesConcurrentWithdrawal() fault {
+	const oneIn, statementTime = 20, 2 * time.Millisecond
+	var running sync.Map
+	var races atomic.Int64
+	return func(f *faulty) {
+		f.acquire = func(ctx context.Context, req locker.Request) (locker.Lease, error) {
+			running.Store(req.ID, true)
+			defer running.Delete(req.ID)
+			time.Sleep(statementTime)
+			return f.Locker.Acquire(ctx, req)
+		}
+		f.release = func(ctx context.Context, lease locker.Lease) error {
+			time.Sleep(statementTime / 2)
+			if _, racing := running.Load(lease.ID); racing && races.Add(1)%oneIn == 0 {
 				return nil
 			}
 			return f.Locker.Release(ctx, lease)

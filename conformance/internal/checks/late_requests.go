@@ -31,7 +31,7 @@ var lateChecks = []check{
 	},
 	{
 		name:   "late-acquire",
-		clause: "An Acquire that arrives after its caller has given up, or after its withdrawal, leaves nothing behind.",
+		clause: "An Acquire that arrives after its caller has given up, or with or after its withdrawal, leaves nothing behind.",
 		run:    lateAcquire,
 	},
 	{
@@ -165,8 +165,58 @@ func lateAcquire(t *trial) {
 		func() { t.lateOrphan(observer) },
 		func() { t.lateOvertaken(observer, false) },
 		func() { t.lateOvertaken(observer, true) },
+		func() { t.lateCrossed(observer) },
 	}
 	t.parallel(len(parts), func(i int) { parts[i]() })
+}
+
+// lateCrossed lets Acquires race with their withdrawals inside the server. Each may then miss the other's write.
+func (t *trial) lateCrossed(observer locker.Locker) {
+	const races = 200
+	l, net := t.open()
+	t.warm(l)
+	deadline := time.Now().Add(2 * t.TTL)
+	for n := 0; n < t.many(races) && t.hasTime(deadline) && !t.failed(); n++ {
+		req := t.request(t.key("crossed/"+word(8)), noWait, ttl(t.long))
+		lease, granted := t.cross(l, net, req)
+		if !granted {
+			t.freesUp(observer, req.Key)
+			continue
+		}
+		// A rival's grant would look like an overlap with this lease, so a renewal asks instead.
+		ended := poll(t.freed(), func() bool {
+			_, err := l.Extend(t.ctx, lease)
+			return err != nil
+		})
+		if !ended {
+			t.Errorf(Hygiene, "%q is still held after its withdrawal, which reached the server together with its Acquire", req.Key)
+		}
+		_ = l.Release(t.ctx, lease) // it should have ended already
+	}
+}
+
+// cross delivers an Acquire together with its withdrawal, and waits for both.
+func (t *trial) cross(l locker.Locker, net *Network, req locker.Request) (lease locker.Lease, granted bool) {
+	send := func(call func() error) <-chan error {
+		before := net.Stats().Requests
+		result := make(chan error, 1)
+		t.spawn(func() { result <- call() })
+		poll(t.slack/5, func() bool { return net.Stats().Requests > before }) // or it waits in the client
+		return result
+	}
+	withdraw := func() error { return l.Release(t.ctx, locker.Lease{Key: req.Key, ID: req.ID}) }
+	net.Hold()
+	acquired := send(func() (err error) {
+		lease, err = l.Acquire(t.ctx, req)
+		return err
+	})
+	withdrawn := send(withdraw)
+	net.Heal()
+	granted = receive(t, acquired, t.TTL+t.slack, "a withdrawn Acquire returns") == nil
+	if err := receive(t, withdrawn, t.TTL+t.slack, "a withdrawal returns"); !known(err) {
+		_ = t.answered(withdraw) // the caller looks at its effect
+	}
+	return lease, granted
 }
 
 // lateOvertaken delays each request of an Acquire in turn, until after its withdrawal. If used is set,

@@ -163,7 +163,8 @@ func (r *report) verdict() string {
 		result.Needs = ""
 		results = append(results, result)
 	}
-	lines := []string{results.String()}
+	asFlags := strings.NewReplacer("Harness.AtOnce", "--at-once", "Harness.TTL", "--ttl")
+	lines := []string{asFlags.Replace(results.String())}
 	for _, f := range r.findings {
 		if isUnsafe(f) {
 			lines = append(lines, fmt.Sprintf("UNSAFE SETTING: %s: %s", printable(f.Topic), printable(f.Message)))

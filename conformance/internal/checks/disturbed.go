@@ -232,6 +232,7 @@ func (c *cell) explainOverlap() {
 	e := &execution{ledger: c.t.ledger(c.op.name + ", with no disturbance"), client: c.rival, holder: c.holder}
 	c.op.prepare(e, c.ttl)
 	defer e.release(e.client)
+	c.age() // or a server that keeps the later expiry would still have that of the grant
 	if c.op.call(c.t.ctx, e) != nil {
 		return
 	}

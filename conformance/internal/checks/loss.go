@@ -166,7 +166,7 @@ func (t *trial) evict(evictions ...eviction) {
 				reason = t.endsBy(lock, told)
 			}
 			if !slices.Contains(reasons, reason) {
-				t.Errorf(Liveness, "%s: the lock ended with reason %q, want one of %q", e.name, reason, reasons)
+				t.Errorf(Liveness, "%s: the lock ended with reason %q, want one of %v", e.name, reason, reasons)
 			}
 		}
 		if e.staysFree {

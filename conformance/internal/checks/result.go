@@ -48,21 +48,30 @@ func (r Result) notExercised() bool {
 func (r Result) String() string {
 	seen := strings.ReplaceAll(strings.TrimRight(r.Seen, "\n"), "\n", "\n\t")
 	if r.Warning != "" {
-		field := "StrictLoad"
-		switch {
-		case strings.HasPrefix(r.Name, "routine-"):
-			field = "StrictRoutine"
-		case strings.HasPrefix(r.Name, "release-"):
-			field = "StrictRelease"
+		var strict string
+		if field := strictField(r.Name); field != "" {
+			strict = fmt.Sprintf(" (Harness.%s makes it a failure)", field)
 		}
-		return fmt.Sprintf("%s passed with a warning (Harness.%s makes it a failure)\n\tclause: %s\n\tseen:   %s",
-			r.Name, field, r.Clause, seen)
+		return fmt.Sprintf("%s passed with a warning%s\n\tclause: %s\n\tseen:   %s", r.Name, strict, r.Clause, seen)
 	}
 	if r.Outcome != Failed {
 		return fmt.Sprintf("%s %v: %s", r.Name, r.Outcome, seen)
 	}
 	return fmt.Sprintf("%s failed after %v\n\tclause: %s\n\tsource: %s\n\tseen:   %s",
 		r.Name, r.Took.Round(time.Millisecond), r.Clause, r.Source, seen)
+}
+
+// strictField returns the Harness field that turns a check's warning into a failure, or "".
+func strictField(check string) string {
+	switch {
+	case strings.HasPrefix(check, "load-"):
+		return "StrictLoad"
+	case strings.HasPrefix(check, "routine-"):
+		return "StrictRoutine"
+	case check == "release-after-break":
+		return "StrictRelease"
+	}
+	return ""
 }
 
 // Summarize gives the verdict, the failed checks by class, and what was not checked.
@@ -117,7 +126,17 @@ func Summarize(results []Result) string {
 	for _, reason := range slices.Sorted(maps.Keys(unchecked)) {
 		lines = append(lines, fmt.Sprintf("  %s (%s)", listNames(unchecked[reason]), reason))
 	}
+	if onlyLivenessFailed(results) {
+		lines = append(lines, "Only liveness checks failed, which a slow server can cause too. A bug also fails when checks "+
+			"run one at a time. If they always pass then, lower Harness.AtOnce or raise Harness.TTL.")
+	}
 	return strings.Join(lines, "\n")
+}
+
+// onlyLivenessFailed reports whether checks have failed, and all with the class Liveness.
+func onlyLivenessFailed(results []Result) bool {
+	other := func(r Result) bool { return r.Outcome == Failed && r.Class != Liveness }
+	return len(named(results, Failed)) > 0 && !slices.ContainsFunc(results, other)
 }
 
 func verdict(worst Class, results []Result) string {

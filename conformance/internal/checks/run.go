@@ -5,8 +5,12 @@ import (
 	"errors"
 	"fmt"
 	"os"
+	"regexp"
+	"slices"
 	"strings"
 	"sync"
+
+	"github.com/locker/locker/internal/shellword"
 )
 
 // TestingT is the part of *testing.T that Run uses.
@@ -37,8 +41,12 @@ func runChecksAsTests[T TestingT[T]](t T, s *suite, checks []check) {
 	results := s.preflight(t.Context(), checks)
 	defer func() {
 		t.Helper()
+		summary := Summarize(results)
+		if onlyLivenessFailed(results) {
+			summary += "\nTo run one alone:\n  " + commandFor(testName(t), slices.Min(named(results, Failed)))
+		}
 		t.Log(fmt.Sprintf("%d passed, %d failed, %d skipped\n%s", len(named(results, Passed)),
-			len(named(results, Failed)), len(named(results, Skipped)), Summarize(results)))
+			len(named(results, Failed)), len(named(results, Skipped)), summary))
 	}()
 	if results != nil {
 		t.Error(results[0]) // Not in a subtest, which -run could filter out.
@@ -71,6 +79,21 @@ func runChecksAsTests[T TestingT[T]](t T, s *suite, checks []check) {
 		work(checks, s.AtOnce, run)
 	}()
 	disrupt(checks, run)
+}
+
+// testName returns the name of t, or the usual one if t does not tell it.
+func testName[T TestingT[T]](t T) string {
+	if test, ok := TestingT[T](t).(interface{ Name() string }); ok {
+		return test.Name()
+	}
+	return "TestConformance"
+}
+
+// commandFor returns a command that runs one check of a test. It runs it several times, because some
+// bugs strike only sometimes.
+func commandFor(test, check string) string {
+	pattern := "^" + strings.ReplaceAll(regexp.QuoteMeta(test+"/"+check), "/", "$/^") + "$"
+	return "go test -count=5 -run " + shellword.Quote(pattern)
 }
 
 // repeatsVar names a file that collects the results of checks that were repeated or not exercised.

@@ -136,8 +136,9 @@ func lostWakeup(t *trial) {
 		key := t.key(strconv.Itoa(i))
 		lease := t.acquire(a, key, ttl(t.long))
 		granted := t.queueUp(b, net, observer, key, 1, withFirstTTL(i))
-		if !poll(t.soon(), func() bool { return net.Has(label) }) {
-			t.Skipf("no connection has the label %q; see Network.LabelBy", label)
+		if !poll(t.TTL+t.slack, func() bool { return net.Has(label) }) { // a listener may connect only now
+			t.Skipf("no connection has the label %q: the harness does not set it with Network.LabelBy, "+
+				"or the backend did not listen within a TTL", label)
 		}
 		net.Cut(label)
 		t.release(a, lease)
@@ -271,7 +272,7 @@ func nobodyStarves(t *trial) {
 
 func oneRemoteWaiter(t *trial) {
 	const goroutines = 100
-	holder, _ := t.client()
+	holder, _ := t.client(locker.WithTTL(t.long)) // or a stall would end the wait, and the waiters' requests would count
 	client, net := t.client()
 	observer, _ := t.open()
 	key := t.key("")

@@ -66,7 +66,7 @@ var importRules = map[string][]string{
 	// It must not know what a statement reads or writes.
 	"sqlbackend/internal/pool": {".", "internal/backend/", "internal/backlog", "sqlbackend/internal/dberr"},
 
-	"conformance": {".", "internal/clock", "github.com/anishathalye/porcupine", "github.com/google/uuid", "golang.org/x/sys"},
+	"conformance": {".", "internal/clock", "internal/shellword", "github.com/anishathalye/porcupine", "github.com/google/uuid", "golang.org/x/sys"},
 
 	"conformance/storetest": {".", "casbackend", "conformance"},
 

@@ -73,7 +73,7 @@ type Fencing uint8
 const (
 	FencingVolatile Fencing = iota // while the server keeps running
 	FencingRestart                 // across a clean restart
-	FencingCrash                   // across a crash, whatever data the server recovers
+	FencingCrash                   // across a crash, whatever data the server recovers, even none
 	FencingFailover                // across a failover, unless the cluster loses its data
 )
 

@@ -2,6 +2,7 @@ package checks
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"strings"
 	"testing"
@@ -30,6 +31,39 @@ func TestStalledRenewalsDoNotFailOneRemoteWaiter(t *testing.T) {
 		})}.harness(t)
 		until = time.Now().Add(2 * h.TTL)
 		saw(t, runNamed(t, h, "one-remote-waiter"), Passed)
+	})
+}
+
+func TestStallBeforeARemovalIsNotTheHarnessesFault(t *testing.T) {
+	for stall, want := range map[time.Duration]Class{0: Hygiene, time.Second: Liveness} {
+		for _, check := range []string{"evicted", "waiter-loses-session"} {
+			onFakeClock(t, func(t *testing.T) {
+				findNothing := func() error {
+					time.Sleep(stall)
+					return errors.New("not found")
+				}
+				h := faultyLocker{}.harness(t)
+				h.Expire = func(context.Context, locker.Lease) error { return findNothing() }
+				h.EndWait = func(context.Context, locker.Request) error { return findNothing() }
+				if r := runNamed(t, h, check); r.Class != want || r.timing != (want == Liveness) {
+					t.Errorf("after a stall of %v, want only failures of %v: %v", stall, want, r)
+				}
+			})
+		}
+	}
+}
+
+func TestEvictedNamesItsReasons(t *testing.T) {
+	onFakeClock(t, func(t *testing.T) {
+		h := faultyLocker{client: always(func(f *faulty) {
+			f.acquire = func(ctx context.Context, req locker.Request) (locker.Lease, error) {
+				if report := req.Lost; report != nil {
+					req.Lost = func(locker.Reason) { report(locker.ReasonExpired) }
+				}
+				return f.Locker.Acquire(ctx, req)
+			}
+		})}.harness(t)
+		saw(t, runNamed(t, h, "evicted"), Failed, "want one of [taken disconnected]")
 	})
 }
 

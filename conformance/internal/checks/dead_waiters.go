@@ -61,9 +61,10 @@ func waiterLosesSession(t *trial) {
 	observer, _ := t.open()
 	key := t.key("")
 	held := t.acquire(a, key, ttl(t.allowed(10*t.TTL)))
+	expiry := time.Now().Add(t.TTL) // of the waiter's session, at the earliest
 	b := t.lineUp(1, observer, key)
 	t.journal.disturb(0) // EndWait may end a session.
-	t.outside("EndWait", func(ctx context.Context) error { return t.EndWait(ctx, b.req) })
+	t.endEarly("EndWait", expiry, func(ctx context.Context) error { return t.EndWait(ctx, b.req) })
 	t.release(a, held)
 
 	timer := time.NewTimer(t.freed())

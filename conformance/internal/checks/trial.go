@@ -127,7 +127,19 @@ func (t *trial) artifact(name string) string {
 // expire revokes a lease on the server. The check must have needExpire.
 func (t *trial) expire(lease locker.Lease) {
 	t.journal.revoke(lease.Key)
-	t.outside("Expire", func(ctx context.Context) error { return t.Expire(ctx, lease) })
+	t.endEarly("Expire", lease.Start.Add(lease.TTL), func(ctx context.Context) error { return t.Expire(ctx, lease) })
+}
+
+// endEarly is outside for a function that removes something which can also expire by itself. After a
+// stall it may find nothing to remove, which is not the harness's fault.
+func (t *trial) endEarly(what string, expiry time.Time, f func(context.Context) error) {
+	t.outside(what, func(ctx context.Context) error {
+		err := f(ctx)
+		if err != nil && time.Now().After(expiry) {
+			t.Fatalf(Liveness, "the harness's %s failed: %v; the TTL may have ended first", what, err)
+		}
+		return err
+	})
 }
 
 // outside calls a function of the harness, such as t.Server.Crash. Goroutines that it starts do not

@@ -73,8 +73,10 @@ func (b backend) namespace(u *url.URL) string {
 	switch b.pkg {
 	case "etcdbackend", "filebackend", "s3backend":
 		return u.Path
+	case "redisbackend", "pgbackend":
+		return u.Query().Get("prefix")
 	}
-	return u.Query().Get("prefix")
+	return ""
 }
 
 func missingSlashes(scheme string) error {
@@ -107,8 +109,9 @@ const StrayQuote = "the URL ends in a stray quote, so it names other locks than 
 func (b backend) endsInStrayQuote(text string, u *url.URL) bool {
 	name := b.namespace(u)
 	return slices.ContainsFunc([]string{`"`, "'"}, func(quote string) bool {
-		unpaired := strings.Count(name, quote)%2 == 1
-		return unpaired && strings.HasSuffix(name, quote) && strings.HasSuffix(text, quote)
+		before, endsInQuote := strings.CutSuffix(name, quote)
+		opened := strings.HasPrefix(before, quote) || strings.Contains(before, "/"+quote)
+		return endsInQuote && !opened && strings.HasSuffix(text, quote)
 	})
 }
 

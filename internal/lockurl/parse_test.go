@@ -52,6 +52,8 @@ var accepted = []struct{ raw, want, warning string }{
 	{"file:/locks'\n", "file:/locks'", "stray quote"},
 	{`redis://h?prefix=app"`, `redis://h?prefix=app"`, "stray quote"},
 	{`postgres://h/db?prefix=app'`, `postgres://h/db?prefix=app'`, "stray quote"},
+	{"etcd://h/bob's'", "etcd://h/bob's'", "stray quote"},
+	{"mysql://h/db?prefix=a'", "mysql://h/db?prefix=a'", ""},
 	{`etcd://h/app%22`, "etcd://h/app%22", "path contains a quote"},
 	{`redis://h?prefix=app%22`, `redis://h?prefix=app%22`, ""},
 	{`redis://h?prefix="app"`, `redis://h?prefix="app"`, ""},

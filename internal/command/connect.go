@@ -143,11 +143,13 @@ func (t target) withoutDDL() target {
 	return t
 }
 
-// triesHostsInTurn reports whether the target is a list of PostgreSQL hosts. It does not ask pgx, which
-// would read the URL's files, and so use up a pipe.
+// triesHostsInTurn reports whether the target may be a list of PostgreSQL hosts. It does not ask pgx,
+// which would read the URL's files, and so use up a pipe.
 func (t target) triesHostsInTurn() bool {
-	hosts := cmp.Or(t.parsed.Query().Get("host"), t.parsed.Host, os.Getenv("PGHOST"))
-	return strings.HasPrefix(t.parsed.Scheme, "postgres") && strings.Contains(hosts, ",")
+	query := t.parsed.Query()
+	hosts := cmp.Or(query.Get("host"), t.parsed.Host, os.Getenv("PGHOST"))
+	inServiceFile := hosts == "" && cmp.Or(query.Get("service"), os.Getenv("PGSERVICE")) != ""
+	return strings.HasPrefix(t.parsed.Scheme, "postgres") && (strings.Contains(hosts, ",") || inServiceFile)
 }
 
 // open makes one attempt to connect. The logger may be nil.
@@ -158,6 +160,16 @@ func (t target) open(ctx context.Context, logger *slog.Logger) (locker.Locker, e
 		defer cancel()
 	}
 	return locker.OpenLocker(ctx, t.url, locker.Config{Logger: logger})
+}
+
+// connectWithin is connect for the user's --wait, which also limits the time spent on a list of hosts.
+func (t target) connectWithin(ctx context.Context, logger *slog.Logger, wait time.Duration) (locker.Locker, time.Duration, error) {
+	if wait > 0 {
+		var cancel context.CancelFunc
+		ctx, cancel = context.WithDeadline(ctx, time.Now().Add(wait).Add(serverTimeout))
+		defer cancel()
+	}
+	return t.connect(ctx, logger, wait)
 }
 
 // connect opens the backend, retrying an outage for up to wait. It returns the time that is left to

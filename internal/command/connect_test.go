@@ -116,19 +116,21 @@ func TestSilentPostgresHostsAreSkipped(t *testing.T) {
 	}
 	wantCodes := map[*started]int{}
 	for _, c := range []struct {
-		hosts   []string
-		timeout string
-		want    int
+		hosts         []string
+		timeout, wait string
+		want          int
 	}{
-		{[]string{silentHost(), server.Addr}, "14", exitOK},
-		{[]string{silentHost(), silentHost(), silentHost(), server.Addr}, "4", exitOK},
-		{[]string{silentHost(), silentHost()}, "2", exitUnavailable},
-		{[]string{silentHost()}, "600", exitUnavailable},
+		{[]string{silentHost(), server.Addr}, "14", "--no-wait", exitOK},
+		{[]string{silentHost(), server.Addr}, "10", "--wait=15s", exitOK},
+		{[]string{silentHost(), silentHost(), silentHost(), server.Addr}, "4", "--no-wait", exitOK},
+		{[]string{silentHost(), silentHost()}, "2", "--no-wait", exitUnavailable},
+		{[]string{silentHost(), silentHost()}, "600", "--wait=1s", exitUnavailable},
+		{[]string{silentHost()}, "600", "--no-wait", exitUnavailable},
 	} {
 		_, rest, _ := strings.Cut(strings.Replace(server.URL, server.Addr, strings.Join(c.hosts, ","), 1), ":")
 		for _, scheme := range []string{"postgres:", "postgres+table:"} {
 			url := scheme + rest + "&connect_timeout=" + c.timeout
-			wantCodes[start(t, "/unused", "run", "--url", url, "--key", c.timeout, "--", "true")] = c.want
+			wantCodes[start(t, "/unused", "run", "--url", url, "--key", c.timeout, c.wait, "--", "true")] = c.want
 		}
 	}
 	for s, want := range wantCodes {

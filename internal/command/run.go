@@ -42,7 +42,7 @@ func newJob(o runOptions) *job {
 func (j *job) run(ctx context.Context, t target) error {
 	logger := slog.New(warningHandler{})
 	stop := j.handleSignals(func(err error) { os.Exit(exitCode(err)) }) // there is nothing to release yet
-	l, wait, err := t.connect(ctx, logger, j.wait)
+	l, wait, err := t.connectWithin(ctx, logger, j.wait)
 	stop()
 	if err != nil {
 		return err

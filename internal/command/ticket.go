@@ -84,7 +84,7 @@ func acquireTicket(ctx context.Context, cmd *cli.Command) error {
 		return err
 	}
 	logger := slog.New(warningHandler{})
-	l, wait, err := t.connect(ctx, logger, cmd.Duration("wait"))
+	l, wait, err := t.connectWithin(ctx, logger, cmd.Duration("wait"))
 	if err != nil {
 		return err
 	}

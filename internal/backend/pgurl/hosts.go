@@ -28,15 +28,16 @@ func HasSeveralHosts(config *pgconn.Config) bool {
 	return slices.ContainsFunc(config.Fallbacks, func(f *pgconn.FallbackConfig) bool { return !first.is(f) })
 }
 
-// StartAt moves the hosts that precede first to the end of config's list.
-func StartAt(config *pgconn.Config, first Host) {
-	attempts := Attempts(config)
-	i := slices.IndexFunc(attempts, first.is)
-	if i <= 0 {
+// TryFirst makes config try one of its hosts ahead of the others. That host also keeps its own
+// position, because it may recover while the others are tried.
+func TryFirst(config *pgconn.Config, host Host) {
+	all := Attempts(config)
+	ahead := slices.DeleteFunc(slices.Clone(all), func(f *pgconn.FallbackConfig) bool { return !host.is(f) })
+	if len(ahead) == 0 || host.is(all[0]) {
 		return
 	}
-	config.Host = attempts[i].Host
-	config.Port = attempts[i].Port
-	config.TLSConfig = attempts[i].TLSConfig
-	config.Fallbacks = slices.Concat(attempts[i+1:], attempts[:i])
+	config.Host = ahead[0].Host
+	config.Port = ahead[0].Port
+	config.TLSConfig = ahead[0].TLSConfig
+	config.Fallbacks = slices.Concat(ahead[1:], all)
 }

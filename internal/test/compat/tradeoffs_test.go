@@ -45,7 +45,10 @@ type tradeoff struct {
 //   - If 10,000 locks expire at once, the last is canceled up to 30 ms later than in acf0be7, because each
 //     records its cause first. The default margin is five times as long.
 //   - If all of several PostgreSQL hosts are silent, Open and the command fail after the sum of their timeouts,
-//     and not after 10 s at most as in d595ac4. Until then, the last could be the primary.
+//     and not after 10 s at most as in d595ac4. Until then, the last could be the primary. With --wait, the
+//     command still ends 10 s after that wait at the latest.
+//   - If advisory locks have passed a silent host, and later the next host is silent instead, a new session waits
+//     for that one's timeout once. In d595ac4, every session waited for the first.
 var tradeoffs = []tradeoff{
 	{
 		release3, `^permits/wrapped/free=0/`, requests,

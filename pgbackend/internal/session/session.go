@@ -140,7 +140,7 @@ func (d *Dialer) connect(ctx context.Context, label string, notify func(string))
 	config.RuntimeParams["application_name"] = label
 	config.RuntimeParams["client_encoding"] = "UTF8"
 	if first := d.first.Load(); first != nil {
-		pgurl.StartAt(&config.Config, *first)
+		pgurl.TryFirst(&config.Config, *first)
 	}
 	began := time.Now()
 	conn, err := wire.Connect(ctx, &config.Config, notify)

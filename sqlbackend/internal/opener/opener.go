@@ -6,6 +6,7 @@ import (
 	"database/sql"
 	"database/sql/driver"
 	"errors"
+	"fmt"
 	"log/slog"
 	"time"
 
@@ -69,7 +70,7 @@ func (s *Settings) Open(ctx context.Context, connector Connector, dialect sqlbac
 	if s.SeveralHosts {
 		if err := findHost(ctx, db); err != nil {
 			_ = db.Close() // err says more
-			return nil, backend.Wrap(string(dialect), "open", "", err)
+			return nil, backend.Wrap(string(dialect), "open", "", backend.Refused(err))
 		}
 	}
 	s.opts.WithoutDDL = !s.ddl
@@ -87,6 +88,8 @@ func findHost(ctx context.Context, db *sql.DB) error {
 	switch {
 	case err == nil:
 		return conn.Close()
+	case errors.Is(err, context.DeadlineExceeded) && ctx.Err() == nil:
+		return fmt.Errorf("%w: no connection in time: %v", locker.ErrUnavailable, err) //nolint:errorlint // it is not the caller's deadline
 	case errors.Is(err, context.DeadlineExceeded), dberr.Classify(err).Outage():
 		return backend.Unavailable(err)
 	}

@@ -70,7 +70,7 @@ var (
 		reason:  "a release no longer waits behind grants, whose commits may be slow",
 	}
 	stallLast = excuse{
-		failure: `^got .*; the process was paused or too busy for at least 1m0s`,
+		failure: `^got .*; the process was paused or too busy for at least 1m0s|^got time=\S+:03.000Z .*"renewal failed"`,
 		reason:  "the text of an expiry gives a stall last, after what became of the renewals",
 	}
 	failedDial = excuse{

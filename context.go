@@ -4,6 +4,7 @@ import (
 	"context"
 
 	"github.com/locker/locker/internal/locklog"
+	"github.com/locker/locker/internal/recordseq"
 )
 
 // Context returns a context that is canceled with [Lock.Done]; [context.Cause] then returns the
@@ -54,6 +55,8 @@ func (c *lockContext) Value(key any) any {
 		return c.lock.settings.logger
 	case locklog.CauseKey{}:
 		return c.lock.expiryCause()
+	case recordseq.Key{}:
+		return recordseq.History{Last: &c.lock.jobSeq, Attached: c.lock.attached}
 	}
 	return c.Context.Value(key)
 }

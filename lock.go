@@ -3,6 +3,7 @@ package locker
 import (
 	"context"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/locker/locker/internal/clock"
@@ -22,6 +23,7 @@ type Lock struct {
 	ctx      context.Context         // canceled when the lock ends or Shutdown times out
 	cancel   context.CancelCauseFunc // cancels ctx
 	entry    renewal.Entry[*Lock]    // belongs to the Client's scheduler
+	jobSeq   atomic.Uint64           // belongs to package job; see recordseq.History
 
 	// mu guards the fields below. Once the lock has ended, only the goroutine that disposes of the
 	// lease changes it, so that goroutine reads it without mu.

@@ -9,11 +9,8 @@ import (
 	"time"
 
 	"github.com/locker/locker"
+	"github.com/locker/locker/internal/recordseq"
 )
-
-// takeoverGap is how far a run advances the record's sequence number when it takes over from a run
-// with the same token. That run has detached the lock and may still write, but not this many times.
-const takeoverGap = 1 << 20
 
 // runner performs one call of a job. It claims the record, writes it before the work, and writes it
 // again afterwards.
@@ -25,6 +22,10 @@ type runner struct {
 	lock      *locker.Lock
 	succeeded bool // a success has been recorded
 	skipped   bool // the period was not admitted
+
+	history      recordseq.History // of lock
+	barrier      *locker.Record    // must be written before anything else; see prepareWrites
+	endedAtClaim error             // why the lock had ended when the claim returned, if it had
 
 	mu       sync.Mutex // guards the rest while Recover or Work runs
 	state    state
@@ -44,9 +45,10 @@ func (r *runner) run(ctx context.Context, lock *locker.Lock) error {
 	if r.state, r.seq, err = r.claim(ctx); err != nil {
 		return err
 	}
+	r.endedAtClaim = r.lockEnd()
 	r.id = runID(lock.Token(), r.seq)
-	if last := r.state.Last; last.Outcome == Running && last.Token == lock.Token() {
-		r.seq += takeoverGap
+	if err := r.startSequence(r.seq); err != nil {
+		return err
 	}
 	r.state.markVanished()
 	r.state.Recovering = false // a recovery that is still on record has vanished
@@ -141,6 +143,9 @@ func (r *runner) needsRecovery() bool {
 
 // recover runs Recover. The caller's next write records its success.
 func (r *runner) recover(ctx context.Context, attempt Attempt) error {
+	if err := r.prepareWrites(ctx); err != nil { // SaveTx cannot do it in the caller's transaction
+		return err
+	}
 	// Status takes a claim with a newer token than the failed run's for a recovery. Under the failed
 	// run's own lock there is no newer token, so the record has to say it.
 	if r.state.LastFailure.Token == attempt.Token {
@@ -187,8 +192,7 @@ func (r *runner) call(ctx context.Context, f func(context.Context, *Run) error, 
 		r.mu.Lock()
 		defer r.mu.Unlock()
 		run.ended = true
-		// Shutdown's ErrClosed only asks the work to stop. The lock is still held.
-		if end := r.lock.Err(); err == nil && !errors.Is(end, locker.ErrClosed) {
+		if end := r.lockEnd(); err == nil {
 			err = end
 		}
 		err = after(err)
@@ -197,6 +201,14 @@ func (r *runner) call(ctx context.Context, f func(context.Context, *Run) error, 
 		return context.Cause(ctx)
 	}
 	return f(ctx, run)
+}
+
+// lockEnd returns why the lock has ended, or nil if it is held.
+func (r *runner) lockEnd() error {
+	if end := r.lock.Err(); !errors.Is(end, locker.ErrClosed) {
+		return end
+	}
+	return nil // Shutdown only asks the work to stop
 }
 
 // ended returns the attempt as it ends with the given result.
@@ -264,18 +276,24 @@ func (r *runner) refresh(ctx context.Context) error {
 	return nil
 }
 
-// next returns the record for the next write.
-func (r *runner) next() (locker.Record, error) {
-	r.seq++
+// record returns the state as a record with the current sequence number.
+func (r *runner) record() (locker.Record, error) {
 	value, err := r.state.encode()
 	return locker.Record{Key: r.job.Key, Value: value, Token: r.lock.Token(), Seq: r.seq}, err
 }
 
 func (r *runner) write(ctx context.Context) error {
+	if err := r.prepareWrites(ctx); err != nil {
+		return err
+	}
 	rec, err := r.next()
 	if err == nil {
-		err = r.retry(ctx, func(ctx context.Context) error { return r.store.WriteRecord(ctx, rec) })
+		err = r.send(ctx, rec)
 	}
 	r.unsure = err != nil
 	return err
+}
+
+func (r *runner) send(ctx context.Context, rec locker.Record) error {
+	return r.retry(ctx, func(ctx context.Context) error { return r.store.WriteRecord(ctx, rec) })
 }

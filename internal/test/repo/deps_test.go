@@ -19,7 +19,7 @@ const self = "github.com/locker/locker"
 // library, internal/pace and the same tree: packages of this module by path, and other modules by
 // name. An entry that ends in a slash allows a whole tree. The nearest enclosing rule applies.
 var importRules = map[string][]string{
-	".": {"internal/backlog", "internal/clock", "internal/ticket", "internal/locklog", "internal/lockurl", "internal/polling", "internal/renewal", "github.com/google/uuid"},
+	".": {"internal/backlog", "internal/clock", "internal/ticket", "internal/locklog", "internal/lockurl", "internal/polling", "internal/recordseq", "internal/renewal", "github.com/google/uuid"},
 
 	"internal/pace": {},
 
@@ -33,11 +33,13 @@ var importRules = map[string][]string{
 
 	"internal/locklog": {},
 
+	"internal/recordseq": {},
+
 	"internal/ticket": {},
 
 	"internal/shellword": {},
 
-	"job": {".", "internal/locklog", "internal/shellword"},
+	"job": {".", "internal/locklog", "internal/recordseq", "internal/shellword"},
 
 	"membackend": {".", "internal/clock", "internal/backend/"},
 

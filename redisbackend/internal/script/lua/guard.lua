@@ -4,7 +4,9 @@
 -- ARGV   1 token   2 value; missing: it is read
 -- Reply  {1, value}   done; no value if there is none or it was stored
 --        {0}          refused: the token is stale
-if tonumber(redis.call('HGET', KEYS[1], 'token') or 0) > tonumber(ARGV[1]) then
+local highest = redis.call('HGET', KEYS[1], 'token') or ''
+-- The digits are compared as text, because Lua rounds numbers above 2^53.
+if #highest > #ARGV[1] or (#highest == #ARGV[1] and highest > ARGV[1]) then
   return {0}
 end
 if ARGV[2] then

@@ -102,9 +102,10 @@ func (g *Guard) fenced(ctx context.Context, file string, token uint64, do func(p
 		if _, err := fence.WriteAt(fmt.Appendf(nil, "%016d\n", token), 0); err != nil {
 			return fail(err)
 		}
-		if err := errors.Join(fence.Sync(), syncDir(filepath.Dir(fence.Name()))); err != nil {
-			return fail(err)
-		}
+	}
+	// An equal token is synced too, because the call that wrote it may have ended before its sync.
+	if err := errors.Join(fsync(fence), syncDir(filepath.Dir(fence.Name()))); err != nil {
+		return fail(err)
 	}
 	if err := do(filepath.Join(g.dir, file), fence.Name()+tempSuffix); err != nil {
 		return fail(err)
@@ -191,7 +192,7 @@ func readToken(fence *os.File) (token uint64, err error) {
 	if err != nil || len(text) == 0 {
 		return 0, err
 	}
-	if _, err := fmt.Sscanf(string(text), "%016d\n", &token); err != nil || token == 0 {
+	if _, err := fmt.Sscanf(string(text), "%d\n", &token); err != nil || token == 0 {
 		return 0, fmt.Errorf("token file %s is damaged; stop all earlier lock holders, then delete it", fence.Name())
 	}
 	return token, nil

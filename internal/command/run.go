@@ -15,12 +15,14 @@ import (
 	"time"
 
 	"github.com/locker/locker"
+	"github.com/locker/locker/internal/clock"
 	"github.com/locker/locker/internal/command/supervise"
 )
 
 // job is one invocation of run.
 type job struct {
 	runOptions
+	clock    clock.Clock
 	signals  supervise.Signals
 	expiring chan *locker.Lock // receives a lock whose grace period has begun
 
@@ -36,7 +38,7 @@ type job struct {
 }
 
 func newJob(o runOptions) *job {
-	return &job{runOptions: o, signals: supervise.CatchSignals(), expiring: make(chan *locker.Lock, 1)}
+	return &job{runOptions: o, clock: clock.System(), signals: supervise.CatchSignals(), expiring: make(chan *locker.Lock, 1)}
 }
 
 func (j *job) run(ctx context.Context, t target) error {

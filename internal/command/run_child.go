@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"math"
 	"time"
 
 	"github.com/locker/locker"
@@ -83,31 +84,39 @@ func (j *job) watchLocks(ctx context.Context, stop chan<- time.Duration) (expiri
 			return false
 		}
 	}
+	const never time.Duration = math.MaxInt64
+	killAt := never // on the boot clock, because a lock that has ended no longer notices a suspend
 	for checkClock := time.Tick(resumeCheck); ; {
 		select {
 		case <-checkClock:
 			j.valid() // reads the clock, because timers do not advance during a suspend
+			if j.clock.Now().Boot >= killAt {
+				send(0)
+				killAt = never
+			}
 		case lock := <-j.expiring:
 			cause := locklog.ExpiryCause(lock.Context())
 			if send(j.grace + j.grace/10) { // the lock expires first, unless renewals recover
 				expiring = cmp.Or(expiring, expiringLock{lock: lock, cause: cause})
 			}
 		case lock := <-lost:
-			send(j.timeAfterLoss(lock))
+			left := j.timeAfterLoss(lock)
+			killAt = min(killAt, j.clock.Now().Boot+left)
+			send(left)
 		case <-ctx.Done():
 			return expiring
 		}
 	}
 }
 
+// timeAfterLoss never reaches past the deadline. After --max-hold or break --safe, the key stays
+// locked only until then.
 func (j *job) timeAfterLoss(lock *locker.Lock) time.Duration {
-	switch loss, _ := errors.AsType[*locker.LostError](lock.Err()); {
-	case loss == nil || loss.Reason == locker.ReasonExpired:
+	loss, _ := errors.AsType[*locker.LostError](lock.Err())
+	if loss == nil || loss.Reason == locker.ReasonExpired {
 		return 0
-	case loss.Reason == locker.ReasonMaxHold: // the lock stays exclusive until its deadline
-		return min(j.grace, time.Until(lock.Deadline()))
 	}
-	return j.grace
+	return min(j.grace, time.Until(lock.Deadline()))
 }
 
 func reportTrouble(err error) {

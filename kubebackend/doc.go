@@ -44,5 +44,19 @@
 //     defense: a resourceVersion repeats only if the cluster loses data. Checks: storetest/prune,
 //     TestDeleteNamesTheUID.
 //
+// What those writes rely on:
+//
+//   - A Lease's age runs from the server's time of this package's last write to the reply's Date.
+//     Without managedFields, it runs from the writer's estimate of that time. All pages of a list have
+//     the Date of the first. Checks: TestAgeComesFromTheServer, TestExpiryWithoutManagedFields,
+//     TestLaterPagesKeepTheTimeOfTheFirst.
+//   - A read bypasses the server's cache. Its reply needs a Date, and either the key's own record or
+//     the API server's word that the Lease is missing. Checks: TestReadBypassesTheServersCache,
+//     TestUnusableReplyIsNotAFreeKey.
+//   - A write has a nonce, because the server ignores one that changes nothing. It is sent once, since
+//     a repeat could conflict with it. A reply that cannot be decoded does not confirm it, and a 5xx
+//     does not refuse it. Checks: TestEveryWriteChangesTheLease, TestPutIsSentOnce,
+//     TestProxysPageConfirmsNoWrite, TestErrorReplies.
+//
 // [Kubernetes]: https://github.com/locker/locker/blob/main/docs/kubernetes.md
 package kubebackend

@@ -47,5 +47,15 @@
 //     holder's. Checks: storetest/compare.
 //   - A delete needs the object's ETag, by If-Match. Checks: storetest/prune.
 //
+// What those writes rely on:
+//
+//   - No lock is written until the server has passed the probe of each condition, even if the account
+//     could only read at first. Another client's proof counts only if it is recent. Checks:
+//     TestOpenRejectsServerThatIgnoresConditions, TestReadOnlyAccount,
+//     TestThrottledOpenNeedsARecentProof.
+//   - An object's age runs from Last-Modified to the reply's Date. A reply without a Date or without a
+//     lock record is an error. Checks: TestOnlyServerClockEndsLease, TestUnusableReplyIsNotAFreeKey.
+//   - A write is sent once, since the SDK's repeat could conflict with it. Checks: TestPutIsSentOnce.
+//
 // [The guide]: https://github.com/locker/locker/blob/main/docs/s3.md
 package s3backend

@@ -108,5 +108,3 @@ package locker
 //     overdue proves no loss. Checks: TestDoAfterASuspendThatNobodyNoticed,
 //     TestLossFoundByTheLastRequestIsCompensated, TestLostAnswerOfAReleaseIsNoLoss,
 //     TestReleaseArrivesTooLate, TestCompensationAfterACancel.
-//   - A Guard compares the token, records it and writes, all under the key's mutex. Checks:
-//     TestGuardHoldsBackANewerWrite.

@@ -6,7 +6,6 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
-	"strconv"
 	"strings"
 	"sync"
 	"syscall"
@@ -40,10 +39,7 @@ func TestKillDoesNotWaitForAScan(t *testing.T) {
 		}
 	})
 	<-scanning
-	text, err := os.ReadFile(pidFile)
-	servertest.Must(t, err)
-	pid, err := strconv.Atoi(strings.TrimSpace(string(text)))
-	servertest.Must(t, err)
+	pid := readPID(t, pidFile)
 
 	stop <- time.Hour
 	stop <- 0

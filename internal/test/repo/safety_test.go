@@ -91,7 +91,11 @@ func argumentFiles(t *testing.T) []string {
 	if err != nil || len(files) == 0 {
 		t.Fatalf("found no backends: %v", err)
 	}
-	return append(files, "safety.go")
+	for _, m := range loadMutants(t) {
+		files = append(files, m.Argument())
+	}
+	slices.Sort(files)
+	return slices.Compact(files)
 }
 
 func loadMutants(t *testing.T) []safety.Mutant {

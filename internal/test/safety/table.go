@@ -1,5 +1,5 @@
-// Package safety reads the tables of mutants that back "Why it is safe" in the root package and in each
-// backend. README.md describes their format.
+// Package safety reads the tables of mutants that back "Why it is safe" in each backend and in the
+// other parts of the module. README.md describes their format.
 package safety
 
 import (
@@ -11,35 +11,40 @@ import (
 	"strings"
 )
 
-// root names the table of the root package.
-const root = "locker"
+// part is what one table is about.
+type part struct {
+	argument string // the file that states the conditions
+	testDir  string // the directory of those tests that name none
+}
+
+// otherParts has the parts that are not backends, by the names of their tables.
+var otherParts = map[string]part{
+	"locker":  {"safety.go", "internal/test/client"},
+	"guards":  {"internal/test/guards/doc.go", "internal/test/guards"},
+	"job":     {"job/safety.go", "job"},
+	"command": {"internal/command/safety.go", "internal/command"},
+}
+
+func partOf(table string) part {
+	if p, ok := otherParts[table]; ok {
+		return p
+	}
+	return part{filepath.Join(table, "doc.go"), table}
+}
 
 // Mutant removes one condition of a safety argument.
 type Mutant struct {
-	Backend string // the name of its table: a backend's directory, or root
-	Write   string // the first words of the item or paragraph that states the condition
-	Name    string
-	Edits   []Edit
-	Tests   []Test // each must fail
+	Table string // a backend's directory, or a key of otherParts
+	Write string // the first words of the item or paragraph that states the condition
+	Name  string
+	Edits []Edit
+	Tests []Test // each must fail
 }
 
-func (m Mutant) String() string { return m.Backend + "/" + m.Name }
+func (m Mutant) String() string { return m.Table + "/" + m.Name }
 
 // Argument returns the file that states m's condition.
-func (m Mutant) Argument() string {
-	if m.Backend == root {
-		return "safety.go"
-	}
-	return filepath.Join(m.Backend, "doc.go")
-}
-
-// testDir returns the directory of those tests of m that name none.
-func (m Mutant) testDir() string {
-	if m.Backend == root {
-		return "internal/test/client"
-	}
-	return m.Backend
-}
+func (m Mutant) Argument() string { return partOf(m.Table).argument }
 
 // Edit replaces a text that occurs exactly once in a file.
 type Edit struct {
@@ -79,7 +84,7 @@ func Load() ([]Mutant, error) {
 	return mutants, nil
 }
 
-func parse(backend, table string) ([]Mutant, error) {
+func parse(name, table string) ([]Mutant, error) {
 	var mutants []Mutant
 	var write string
 	for i, line := range strings.Split(table, "\n") {
@@ -93,7 +98,7 @@ func parse(backend, table string) ([]Mutant, error) {
 			if slices.ContainsFunc(mutants, func(m Mutant) bool { return m.Name == value }) {
 				err = fmt.Errorf("a second mutant is named %s", value)
 			}
-			mutants = append(mutants, Mutant{Backend: backend, Write: write, Name: value})
+			mutants = append(mutants, Mutant{Table: name, Write: write, Name: value})
 		case len(mutants) == 0:
 			err = errors.New("want a mutant first")
 		default:
@@ -122,7 +127,7 @@ func (m *Mutant) add(keyword, value string) error {
 		}
 		name, dir, elsewhere := strings.Cut(test, " in ")
 		if !elsewhere {
-			dir = m.testDir()
+			dir = partOf(m.Table).testDir
 		}
 		m.Tests = append(m.Tests, Test{Dir: dir, Name: name, Failure: failure})
 	case keyword == "file":

@@ -21,7 +21,7 @@ import (
 )
 
 var (
-	only    = flag.String("run", "", "test only the mutants whose BACKEND/NAME matches this regular expression")
+	only    = flag.String("run", "", "test only the mutants whose TABLE/NAME matches this regular expression")
 	verbose = flag.Bool("v", false, "print how each test has failed")
 )
 

@@ -63,22 +63,23 @@ const unoptimized = "-gcflags=github.com/locker/locker/...=-N -l -dwarf=false"
 func (t *tree) run(test safety.Test) result {
 	binary := t.temp(test.Dir + ".test")
 	if _, err := os.Stat(binary); err != nil {
-		output, ok := execute(test.Dir, "go", "test", "-c", "-vet=off", unoptimized, "-ldflags=-s -w",
-			"-overlay", t.temp("overlay.json"), "-o", binary)
+		output, ok := t.execute(test.Dir, "go", "test", "-c", "-vet=off", unoptimized, "-ldflags=-s -w", "-o", binary)
 		if !ok {
 			return result{outcome: notCompiled, output: output}
 		}
 	}
 	pattern := "^" + strings.ReplaceAll(regexp.QuoteMeta(test.Name), "/", "$/^") + "$"
-	output, ok := execute(test.Dir, binary, "-test.v", "-test.timeout=3m", "-test.run", pattern)
+	output, ok := t.execute(test.Dir, binary, "-test.v", "-test.timeout=3m", "-test.run", pattern)
 	return result{outcome: outcomeOf(test.Name, output, ok), output: output}
 }
 
 // execute runs a program with the long tier's environment, and reports whether it has succeeded.
-func execute(dir, program string, args ...string) (output string, ok bool) {
+// The overlay is in GOFLAGS, so that it also applies to a program that a test builds.
+func (t *tree) execute(dir, program string, args ...string) (output string, ok bool) {
 	cmd := exec.CommandContext(context.Background(), program, args...)
 	cmd.Dir = dir
-	cmd.Env = append(cmd.Environ(), "CI=true", "LOCKER_TEST_LONG=1")
+	flags := os.Getenv("GOFLAGS") + " -overlay=" + t.temp("overlay.json")
+	cmd.Env = append(cmd.Environ(), "CI=true", "LOCKER_TEST_LONG=1", "GOFLAGS="+flags)
 	out, err := cmd.CombinedOutput()
 	if err != nil {
 		return fmt.Sprintf("%s%v", out, err), false

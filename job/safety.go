@@ -6,8 +6,8 @@ package job
 // increase. The calls with one token use one store, do not overlap, and all number their writes as
 // described here. Fewer than takeoverGap writes in a row go without a reply.
 //
-// A success is recorded once the store has confirmed it, or a later claim has read it. Work whose
-// success was not recorded can run again, and so can a period after Force or Delete. The table
+// A success is recorded once the store has confirmed it. Other work can run again, even if a call has
+// read its success meanwhile, and so can a period after Force or Delete. The table
 // internal/test/safety/job.txt removes each condition.
 //
 // A former holder cannot change the record:

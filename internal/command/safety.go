@@ -9,8 +9,8 @@ package command
 //
 // Then a job that must stop has ended before its key can pass on. There are two exceptions, in which
 // only the fencing token protects the resource. If the server frees a key early, as after a break
-// without --safe, the job still gets its grace period. After a suspend of the machine, it can run for
-// resumeCheck. The table internal/test/safety/command.txt removes each condition.
+// without --safe, the job still gets its grace period, up to the deadline. After a suspend of the machine,
+// it can run for resumeCheck. The table internal/test/safety/command.txt removes each condition.
 //
 // How long the job has (run.go, run_child.go):
 //

@@ -49,6 +49,12 @@ type tradeoff struct {
 //     command still ends 10 s after that wait at the latest.
 //   - If advisory locks have passed a silent host, and later the next host is silent instead, a new session waits
 //     for that one's timeout once. In d595ac4, every session waited for the first.
+//   - A job's first write after a ticket was attached takes one more round trip than in d595ac4, and skips ahead in
+//     the sequence numbers. If it is delayed until a release has taken over the ticket, it can undo that one's
+//     success. Without the skip, a sender's delayed write could undo the success of any receiver.
+//   - A file guard's Read syncs an unchanged token too, because the call that wrote it may have ended first.
+//   - A job's grace period after a revocation ends at the lock's deadline, because "break --safe" keeps the key
+//     no longer.
 var tradeoffs = []tradeoff{
 	{
 		release3, `^permits/wrapped/free=0/`, requests,

@@ -39,8 +39,9 @@ const (
 
 // ClusterOptions configures a Redis Cluster.
 type ClusterOptions struct {
-	Password string // require this password
-	TLS      bool   // require TLS; all members share one certificate
+	Password      string // require this password
+	TLS           bool   // require TLS; all members share one certificate
+	DefaultTimers bool   // keep Redis's timeouts and delays, instead of shortening them
 }
 
 // StartRedisCluster starts a private cluster. The caller stops it.
@@ -75,7 +76,7 @@ func StartRedisCluster(ctx context.Context, opts ClusterOptions) (*RedisCluster,
 					c.proxyPorts[i], err = c.bus.listen(ctx, i, port)
 				}
 				if err == nil {
-					c.Members[i], err = startConfigured(ctx, program, password, cert, clusterConfig(password, port, i, c.proxyPorts[i]))
+					c.Members[i], err = startConfigured(ctx, program, password, cert, clusterConfig(opts, port, i, c.proxyPorts[i]), pingRedis)
 				}
 				if err == nil || !wasTaken(ctx, port, err) || try == tries {
 					break
@@ -114,18 +115,22 @@ func NewRedisCluster(ctx context.Context, members []*Server, part func(ctx conte
 
 // ClusterMemberConfig returns the configuration of a member without a password. The member keeps its
 // cluster state in folder, where it survives a loss of data.
-func ClusterMemberConfig(folder string) string {
-	return memberConfig("", "")("") + fmt.Sprintf("cluster-enabled yes\ncluster-config-file %s\ncluster-node-timeout %d\n"+
-		"cluster-replica-validity-factor 0\ncluster-allow-replica-migration no\n", path.Join(folder, "nodes.conf"), clusterNodeTimeout)
+func ClusterMemberConfig(folder string) string { return clusterMemberConfig(ClusterOptions{}, folder) }
+
+func clusterMemberConfig(opts ClusterOptions, folder string) string {
+	config := memberPersistence + fmt.Sprintf("cluster-enabled yes\ncluster-config-file %s\ncluster-allow-replica-migration no\n", path.Join(folder, "nodes.conf"))
+	if !opts.DefaultTimers {
+		config += quickReplication + fmt.Sprintf("cluster-node-timeout %d\ncluster-replica-validity-factor 0\n", clusterNodeTimeout)
+	}
+	if opts.Password != "" {
+		config += "masterauth \"" + opts.Password + "\"\n"
+	}
+	return config
 }
 
-func clusterConfig(password string, port, member, proxyPort int) func(folder string) string {
-	auth := ""
-	if password != "" {
-		auth = "masterauth \"" + password + "\"\n"
-	}
+func clusterConfig(opts ClusterOptions, port, member, proxyPort int) func(folder string) string {
 	return func(folder string) string {
-		return ClusterMemberConfig(folder) + auth + fmt.Sprintf("cluster-port %d\ncluster-announce-ip 127.0.0.1\ncluster-announce-bus-port %d\n"+
+		return clusterMemberConfig(opts, folder) + fmt.Sprintf("cluster-port %d\ncluster-announce-ip 127.0.0.1\ncluster-announce-bus-port %d\n"+
 			"bind-source-addr %s\nprotected-mode no\n", port, proxyPort, sourceAddr(member))
 	}
 }

@@ -23,7 +23,8 @@ type SentinelGroup struct {
 	Sentinels []*Server
 	URL       string // for locker.Open
 
-	part partition
+	part          partition
+	defaultTimers bool
 }
 
 // SentinelOptions configures a SentinelGroup.
@@ -31,6 +32,8 @@ type SentinelOptions struct {
 	Password         string // the members' password
 	SentinelPassword string // the Sentinels' password
 	TLS              bool   // require TLS; all servers share one certificate
+	Replicas         int    // 0 means two
+	DefaultTimers    bool   // keep Redis's timeouts and delays, instead of shortening them
 }
 
 // SentinelName is the name under which the Sentinels monitor the primary.
@@ -47,7 +50,7 @@ const (
 	sentinelFailover  = 2000 // the failover timeout; a failed attempt is repeated after twice this time
 )
 
-// StartSentinelGroup starts a primary with two replicas, and three Sentinels. The caller stops them.
+// StartSentinelGroup starts a primary with its replicas, and three Sentinels. The caller stops them.
 func StartSentinelGroup(ctx context.Context, opts SentinelOptions) (*SentinelGroup, error) {
 	program, err := lookPath("apt-get install redis-server, brew install redis, or your system's package of Redis or Valkey",
 		"redis-server", "valkey-server")
@@ -58,22 +61,27 @@ func StartSentinelGroup(ctx context.Context, opts SentinelOptions) (*SentinelGro
 	if err != nil {
 		return nil, err
 	}
-	g := &SentinelGroup{Members: make([]*Server, 3), Sentinels: make([]*Server, 3)}
+	members := 1 + cmp.Or(opts.Replicas, 2)
+	g := &SentinelGroup{Members: make([]*Server, members), Sentinels: make([]*Server, 3), defaultTimers: opts.DefaultTimers}
 	g.part.change = func(ctx context.Context, member int, away bool) error { return g.Members[member].hide(ctx, away) }
-	if g.Members[0], err = startConfigured(ctx, program, opts.Password, cert, memberConfig(opts.Password, "")); err != nil {
+	if g.Members[0], err = startConfigured(ctx, program, opts.Password, cert, memberConfig(opts, ""), pingRedis); err != nil {
 		return nil, errors.Join(err, g.Stop())
 	}
-	errs := make([]error, 6)
+	sentinelReady := sentinelServes
+	if opts.DefaultTimers {
+		sentinelReady = pingRedis
+	}
+	errs := make([]error, members+len(g.Sentinels))
 	var all sync.WaitGroup
 	for i := 1; i < len(g.Members); i++ {
 		all.Go(func() {
-			g.Members[i], errs[i] = startConfigured(ctx, program, opts.Password, cert, memberConfig(opts.Password, g.Members[0].Addr))
+			g.Members[i], errs[i] = startConfigured(ctx, program, opts.Password, cert, memberConfig(opts, g.Members[0].Addr), pingRedis)
 		})
 	}
 	for i := range g.Sentinels {
 		all.Go(func() {
 			config := sentinelConfig(opts, g.Members[0].Addr)
-			g.Sentinels[i], errs[3+i] = startConfigured(ctx, program, opts.SentinelPassword, cert, config, "--sentinel")
+			g.Sentinels[i], errs[members+i] = startConfigured(ctx, program, opts.SentinelPassword, cert, config, sentinelReady, "--sentinel")
 		})
 	}
 	all.Wait()
@@ -114,9 +122,12 @@ func addrsOf(servers []*Server) []string {
 	return addrs
 }
 
+// A redisProbe returns nil once a Redis or Sentinel is ready.
+type redisProbe func(ctx context.Context, network, addr, password string) error
+
 // startConfigured starts a Redis or Sentinel with a configuration file, which it rewrites after a
 // failover and which survives a loss of data. With a certificate, it accepts only TLS.
-func startConfigured(ctx context.Context, program, password string, cert *certificate, config func(folder string) string, args ...string) (*Server, error) {
+func startConfigured(ctx context.Context, program, password string, cert *certificate, config func(folder string) string, ready redisProbe, args ...string) (*Server, error) {
 	k := kind{name: "redis", family: true} // it forks during replication
 	k.prepare = func(folder string, port int) ([]string, error) {
 		file := filepath.Join(folder, "redis.conf")
@@ -140,10 +151,7 @@ func startConfigured(ctx context.Context, program, password string, cert *certif
 		return command, os.WriteFile(file, []byte(text), 0o600)
 	}
 	k.ready = func(ctx context.Context, folder string) error {
-		if len(args) > 0 {
-			return sentinelServes(ctx, "unix", redisSocket(folder), password)
-		}
-		return pingRedis(ctx, "unix", redisSocket(folder), password)
+		return ready(ctx, "unix", redisSocket(folder), password)
 	}
 	s, err := start(ctx, k)
 	if err != nil {
@@ -172,17 +180,20 @@ func sentinelServes(ctx context.Context, network, addr, password string) error {
 
 // SentinelMemberConfig returns the configuration of a replica of primary, or of a primary if that is
 // empty. It sets no password.
-func SentinelMemberConfig(primary string) string { return memberConfig("", primary)("") }
+func SentinelMemberConfig(primary string) string { return memberConfig(SentinelOptions{}, primary)("") }
 
 // SentinelConfig returns the configuration of a Sentinel that monitors primary. It sets no password.
 func SentinelConfig(primary string) string { return sentinelConfig(SentinelOptions{}, primary)("") }
 
 // memberConfig returns the configuration of a primary or a replica.
-func memberConfig(password, primary string) func(folder string) string {
+func memberConfig(opts SentinelOptions, primary string) func(folder string) string {
 	return func(string) string {
-		config := "save \"\"\nappendonly yes\nappendfsync no\n" + quickReplication
-		if password != "" {
-			config += "masterauth \"" + password + "\"\n"
+		config := memberPersistence
+		if !opts.DefaultTimers {
+			config += quickReplication
+		}
+		if opts.Password != "" {
+			config += "masterauth \"" + opts.Password + "\"\n"
 		}
 		if primary != "" {
 			config += "replicaof " + strings.ReplaceAll(primary, ":", " ") + "\n"
@@ -191,15 +202,19 @@ func memberConfig(password, primary string) func(folder string) string {
 	}
 }
 
+const memberPersistence = "save \"\"\nappendonly yes\nappendfsync no\n"
+
 // With a timeout of 0, a primary shuts down without waiting for its replicas.
 const quickReplication = "shutdown-timeout 0\nrepl-diskless-sync yes\nrepl-diskless-sync-delay 0\nrepl-ping-replica-period 1\n"
 
 func sentinelConfig(opts SentinelOptions, primary string) func(folder string) string {
 	return func(string) string {
 		host, port, _ := net.SplitHostPort(primary)
-		config := fmt.Sprintf("sentinel monitor %s %s %s 2\n", SentinelName, host, port) +
-			fmt.Sprintf("sentinel down-after-milliseconds %s %d\n", SentinelName, sentinelDownAfter) +
-			fmt.Sprintf("sentinel failover-timeout %s %d\n", SentinelName, sentinelFailover)
+		config := fmt.Sprintf("sentinel monitor %s %s %s 2\n", SentinelName, host, port)
+		if !opts.DefaultTimers {
+			config += fmt.Sprintf("sentinel down-after-milliseconds %s %d\n", SentinelName, sentinelDownAfter) +
+				fmt.Sprintf("sentinel failover-timeout %s %d\n", SentinelName, sentinelFailover)
+		}
 		if opts.Password != "" {
 			config += fmt.Sprintf("sentinel auth-pass %s %s\n", SentinelName, opts.Password)
 		}
@@ -286,6 +301,9 @@ func (g *SentinelGroup) Complete(ctx context.Context) error {
 }
 
 func (g *SentinelGroup) publish(ctx context.Context, period string) error {
+	if g.defaultTimers {
+		return nil
+	}
 	for _, s := range g.Sentinels {
 		if _, err := s.ask(ctx, "SENTINEL", "DEBUG", "publish-period", period); err != nil {
 			return err

@@ -246,6 +246,14 @@ func (s *Server) Restart(ctx context.Context) error {
 	})
 }
 
+// Shutdown shuts a local server down cleanly; it stays down until Start.
+func (s *Server) Shutdown(ctx context.Context) error {
+	ctx, cancel := context.WithTimeout(ctx, startTimeout)
+	defer cancel()
+	remotely := func(Remote, context.Context) error { return errors.ErrUnsupported }
+	return s.do(ctx, "shut down", remotely, func(run *process) error { return run.stop(ctx) })
+}
+
 // Kill kills the server with SIGKILL; it stays down until Start.
 func (s *Server) Kill(ctx context.Context) error {
 	return s.do(ctx, "kill", Remote.Kill, (*process).kill)

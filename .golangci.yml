@@ -46,6 +46,8 @@ linters:
       - path: ^(internal/faketime/|example_guide_test\.go) # the guide shows what users can import
         linters: [forbidigo]
         text: synctest\.Test
+      - source: defer \w+\.Shutdown\(context\.Background\(\)\) # it returns only the error of Close
+        linters: [errcheck, usetesting]
       - path: (^|/)url\.go$ # a backend registers its URL scheme there
         linters: [gochecknoinits]
       - path: ^(bench|cmd|containers|examples|internal/command|torture)/ # programs print

@@ -7,11 +7,11 @@
 //
 //	import _ "github.com/locker/locker/redisbackend"
 //
-//	client, err := locker.Open(ctx, "redis://localhost:6379")
+//	client, err := locker.Open(ctx, url) // such as "redis://localhost:6379"
 //	if err != nil {
 //		return err
 //	}
-//	defer client.Close()
+//	defer client.Shutdown(context.Background())
 //
 //	return client.Do(ctx, "invoice/42", func(ctx context.Context, lock *locker.Lock) error {
 //		return sendInvoice(ctx, lock.Token()) // ctx is canceled if the lock is lost

@@ -18,7 +18,7 @@ import (
 func Example_longJob() {
 	ctx := context.Background()
 	_, client := newExampleClient()
-	defer client.Close()
+	defer client.Shutdown(context.Background())
 	batches := []string{"a.csv", "b.csv"}
 	save := func(_ context.Context, batch string, token uint64) error {
 		fmt.Println("saved", batch, "with token", token)
@@ -47,7 +47,7 @@ func Example_longJob() {
 func Example_smallest() {
 	ctx := context.Background()
 	_, client := newExampleClient()
-	defer client.Close()
+	defer client.Shutdown(context.Background())
 	importFiles := func(ctx context.Context, token uint64) error {
 		fmt.Println("importing with token", token)
 		return ctx.Err()
@@ -66,7 +66,7 @@ func Example_smallest() {
 func ExampleLock_Extend_progress() {
 	ctx := context.Background()
 	_, client := newExampleClient()
-	defer client.Close()
+	defer client.Shutdown(context.Background())
 
 	err := client.Do(ctx, "import", func(ctx context.Context, lock *locker.Lock) error {
 		for _, batch := range []string{"a.csv", "b.csv"} {
@@ -88,7 +88,7 @@ func ExampleLock_Extend_progress() {
 func Example_migration() {
 	ctx := context.Background()
 	_, client := newExampleClient()
-	defer client.Close()
+	defer client.Shutdown(context.Background())
 	var old sync.Mutex
 	runWithOldLock := func(context.Context) error {
 		old.Lock()
@@ -110,7 +110,7 @@ func Example_migration() {
 func Example_backendFeatures() {
 	ctx := context.Background()
 	_, client := newExampleClient()
-	defer client.Close()
+	defer client.Shutdown(context.Background())
 
 	fmt.Println("freed early by:", client.Locker().Capabilities().EarlyFree)
 	if reviewer, ok := locker.As[locker.Reviewer](client.Locker()); ok {
@@ -123,7 +123,7 @@ func Example_backendFeatures() {
 func Example_reader() {
 	ctx := context.Background()
 	_, client := newExampleClient()
-	defer client.Close()
+	defer client.Shutdown(context.Background())
 	readCatalog := func(ctx context.Context, lock *locker.Lock) error {
 		fmt.Println("reading", lock.Key())
 		return ctx.Err()
@@ -144,7 +144,7 @@ func TestJobStopsDuringOutage(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		defer client.Close()
+		defer client.Shutdown(context.Background())
 
 		time.AfterFunc(time.Minute, func() { store.SetAvailable(false) })
 		err = client.Do(t.Context(), "import", func(ctx context.Context, _ *locker.Lock) error {

@@ -25,8 +25,8 @@ func twoProcesses() (a, b *locker.Client) {
 // A handler locks an order, and a worker finishes it. The message is delivered twice.
 func ExampleLock_Detach() {
 	api, worker := twoProcesses()
-	defer api.Close()
-	defer worker.Close()
+	defer api.Shutdown(context.Background())
+	defer worker.Shutdown(context.Background())
 	var message locker.Ticket
 	enqueue := func(ticket locker.Ticket) error { message = ticket; return nil } //nolint:unparam // a real queue can fail
 	ship := func(_ context.Context, token uint64) error {
@@ -80,8 +80,8 @@ func detached(ctx context.Context, client *locker.Client, key string) locker.Tic
 func ExampleClient_Attach() {
 	ctx := context.Background()
 	sender, receiver := twoProcesses()
-	defer sender.Close()
-	defer receiver.Close()
+	defer sender.Shutdown(context.Background())
+	defer receiver.Shutdown(context.Background())
 
 	lock, err := receiver.Attach(ctx, detached(ctx, sender, "import"), locker.WithTTL(time.Hour))
 	if err != nil {
@@ -95,8 +95,8 @@ func ExampleClient_Attach() {
 func ExampleClient_DoAttached() {
 	ctx := context.Background()
 	sender, receiver := twoProcesses()
-	defer sender.Close()
-	defer receiver.Close()
+	defer sender.Shutdown(context.Background())
+	defer receiver.Shutdown(context.Background())
 
 	err := receiver.DoAttached(ctx, detached(ctx, sender, "import"), func(_ context.Context, lock *locker.Lock) error {
 		fmt.Println("working on", lock.Key())
@@ -112,8 +112,8 @@ func ExampleClient_DoAttached() {
 func ExampleTicket() {
 	ctx := context.Background()
 	sender, other := twoProcesses()
-	defer sender.Close()
-	defer other.Close()
+	defer sender.Shutdown(context.Background())
+	defer other.Shutdown(context.Background())
 
 	ticket := detached(ctx, sender, "deploy")
 	fmt.Println(ticket.Key(), ticket.Token())
@@ -127,8 +127,8 @@ func ExampleTicket() {
 func ExampleWithKeepTicket() {
 	ctx := context.Background()
 	api, worker := twoProcesses()
-	defer api.Close()
-	defer worker.Close()
+	defer api.Shutdown(context.Background())
+	defer worker.Shutdown(context.Background())
 	gatewayErr := errors.New("the gateway is down")
 	shipped := make(map[string]bool)
 	shipOnce := func(_ context.Context, lock *locker.Lock) error {

@@ -16,7 +16,7 @@ import (
 // do runs work under the lock "k" of a new store, and prints any error.
 func do(work func(ctx context.Context, lock *locker.Lock) error, opts ...locker.DoOption) {
 	_, client := newExampleClient()
-	defer client.Close()
+	defer client.Shutdown(context.Background())
 	err := client.Do(context.Background(), "k", work, opts...)
 	if lost, ok := errors.AsType[*locker.LostError](err); ok {
 		fmt.Println("lost:", lost.Reason)
@@ -55,12 +55,15 @@ func ExampleWithoutHeartbeat() {
 func ExampleWithWait() {
 	ctx := context.Background()
 	_, client := newExampleClient()
-	defer client.Close()
-	if _, err := client.Acquire(ctx, "report"); err != nil {
+	defer client.Shutdown(context.Background())
+	lock, err := client.Acquire(ctx, "report")
+	if err != nil {
 		fmt.Println(err)
+		return
 	}
+	defer func() { _ = lock.Release(ctx) }()
 
-	err := client.Do(ctx, "report", buildReport, locker.WithWait(100*time.Millisecond))
+	err = client.Do(ctx, "report", buildReport, locker.WithWait(100*time.Millisecond))
 	switch {
 	case errors.Is(err, locker.ErrHeld):
 		fmt.Println("still busy")
@@ -75,12 +78,15 @@ func ExampleWithWait() {
 func ExampleWithNoWait() {
 	ctx := context.Background()
 	_, client := newExampleClient()
-	defer client.Close()
-	if _, err := client.Acquire(ctx, "report"); err != nil {
+	defer client.Shutdown(context.Background())
+	lock, err := client.Acquire(ctx, "report")
+	if err != nil {
 		fmt.Println(err)
+		return
 	}
+	defer func() { _ = lock.Release(ctx) }()
 
-	err := client.Do(ctx, "report", buildReport, locker.WithNoWait())
+	err = client.Do(ctx, "report", buildReport, locker.WithNoWait())
 	if errors.Is(err, locker.ErrHeld) {
 		fmt.Println("already running")
 	}
@@ -89,10 +95,13 @@ func ExampleWithNoWait() {
 
 func ExampleWithHolder() {
 	store, client := newExampleClient(locker.WithHolder("nightly job"))
-	defer client.Close()
-	if _, err := client.Acquire(context.Background(), "k"); err != nil {
+	defer client.Shutdown(context.Background())
+	lock, err := client.Acquire(context.Background(), "k")
+	if err != nil {
 		fmt.Println(err)
+		return
 	}
+	defer func() { _ = lock.Release(context.Background()) }()
 	fmt.Println(store.Holdings()[0].Holder)
 	// Output: nightly job
 }
@@ -101,7 +110,7 @@ func ExampleWithHolder() {
 func ExampleWithMinHold() {
 	ctx := context.Background()
 	_, client := newExampleClient()
-	defer client.Close()
+	defer client.Shutdown(context.Background())
 
 	for range 2 {
 		err := client.Do(ctx, "report", buildReport, locker.WithNoWait(), locker.WithMinHold(time.Minute))
@@ -147,7 +156,7 @@ func ExampleWithReleaseTimeout() {
 func ExampleWithCompensation() {
 	ctx := context.Background()
 	store, client := newExampleClient()
-	defer client.Close()
+	defer client.Shutdown(context.Background())
 	dir, dirErr := os.MkdirTemp("", "export")
 	if dirErr != nil {
 		fmt.Println(dirErr)

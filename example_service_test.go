@@ -18,14 +18,14 @@ func ExampleWithConnectWait() {
 	if err != nil {
 		log.Fatal(err)
 	}
-	defer client.Close()
+	defer client.Shutdown(context.Background())
 	fmt.Println(client.Ping(ctx))
 	// Output: <nil>
 }
 
 func ExampleClient_Ping() {
 	store, client := newExampleClient()
-	defer client.Close()
+	defer client.Shutdown(context.Background())
 
 	store.SetAvailable(false)
 	err := client.Ping(context.Background())
@@ -39,7 +39,7 @@ func ExampleClient_Ping() {
 
 func ExampleClient_Do_handler() {
 	store, client := newExampleClient()
-	defer client.Close()
+	defer client.Shutdown(context.Background())
 	shipOrder := func(context.Context, *locker.Lock) error { return nil }
 
 	mux := http.NewServeMux()
@@ -73,9 +73,11 @@ func ExampleClient_Do_handler() {
 	}
 
 	fmt.Println("free:", post("/orders/7"))
-	if _, err := client.Acquire(context.Background(), "order/7"); err != nil {
+	lock, err := client.Acquire(context.Background(), "order/7")
+	if err != nil {
 		log.Fatal(err)
 	}
+	defer func() { _ = lock.Release(context.Background()) }()
 	fmt.Println("held:", post("/orders/7"))
 	store.SetAvailable(false)
 	fmt.Println("outage:", post("/orders/8"))
@@ -135,7 +137,7 @@ func ExampleWithObserver() {
 	_, client := newExampleClient(locker.WithObserver(func(_ context.Context, e locker.Event) {
 		fmt.Println(e.Kind, e.Key, e.Err)
 	}))
-	defer client.Close()
+	defer client.Shutdown(context.Background())
 
 	err := client.Do(context.Background(), "report", func(context.Context, *locker.Lock) error { return nil })
 	fmt.Println(err)
@@ -148,7 +150,7 @@ func ExampleWithObserver() {
 func ExampleClient_Lead() {
 	ctx := context.Background()
 	store, client := newExampleClient()
-	defer client.Close()
+	defer client.Shutdown(context.Background())
 	runScheduler := func(ctx context.Context, token uint64) error {
 		fmt.Println("leading with token", token)
 		if token == 1 {
@@ -170,7 +172,7 @@ func ExampleClient_Lead() {
 func ExampleClient_DoAll() {
 	ctx := context.Background()
 	_, client := newExampleClient()
-	defer client.Close()
+	defer client.Shutdown(context.Background())
 
 	from, to := "account/7", "account/3"
 	err := client.DoAll(ctx, []string{from, to},
@@ -187,7 +189,7 @@ func ExampleClient_DoAll() {
 func ExampleWithPermits() {
 	ctx := context.Background()
 	_, client := newExampleClient()
-	defer client.Close()
+	defer client.Shutdown(context.Background())
 
 	for range 3 {
 		lock, err := client.Acquire(ctx, "export", locker.WithPermits(2), locker.WithNoWait())
@@ -195,6 +197,7 @@ func ExampleWithPermits() {
 			fmt.Println(err)
 			continue
 		}
+		defer func() { _ = lock.Release(ctx) }()
 		fmt.Println("slot", lock.Slot(), "is", lock.Key())
 	}
 	// Unordered output:
@@ -206,11 +209,14 @@ func ExampleWithPermits() {
 func ExampleClient_InspectPermits() {
 	ctx := context.Background()
 	_, client := newExampleClient()
-	defer client.Close()
+	defer client.Shutdown(context.Background())
 
-	if _, err := client.Acquire(ctx, "export", locker.WithPermits(10)); err != nil {
+	lock, err := client.Acquire(ctx, "export", locker.WithPermits(10))
+	if err != nil {
 		fmt.Println(err)
+		return
 	}
+	defer func() { _ = lock.Release(ctx) }()
 	holders, err := client.InspectPermits(ctx, "export", 10)
 	fmt.Println(len(holders), "of 10 permits are held", err)
 	// Output: 1 of 10 permits are held <nil>
@@ -219,7 +225,7 @@ func ExampleClient_InspectPermits() {
 func ExampleWithShared() {
 	ctx := context.Background()
 	_, client := newExampleClient()
-	defer client.Close()
+	defer client.Shutdown(context.Background())
 
 	for range 2 {
 		reader, err := client.Acquire(ctx, "catalog", locker.WithShared())
@@ -227,6 +233,7 @@ func ExampleWithShared() {
 			fmt.Println(err)
 			return
 		}
+		defer func() { _ = reader.Release(ctx) }()
 		fmt.Println("shared:", reader.Shared())
 	}
 	_, err := client.Acquire(ctx, "catalog", locker.WithNoWait())
@@ -240,7 +247,7 @@ func ExampleWithShared() {
 func ExampleCompensationTokens() {
 	ctx := context.Background()
 	store, client := newExampleClient()
-	defer client.Close()
+	defer client.Shutdown(context.Background())
 
 	transfer := func(context.Context, map[string]*locker.Lock) error {
 		store.Expire("account/7")
@@ -260,11 +267,14 @@ func ExampleCompensationTokens() {
 func ExampleClient_Watch() {
 	ctx := context.Background()
 	_, client := newExampleClient()
-	defer client.Close()
+	defer client.Shutdown(context.Background())
 
-	if _, err := client.Acquire(ctx, "scheduler", locker.WithHolder("10.0.0.7:8080")); err != nil {
+	lock, err := client.Acquire(ctx, "scheduler", locker.WithHolder("10.0.0.7:8080"))
+	if err != nil {
 		fmt.Println(err)
+		return
 	}
+	defer func() { _ = lock.Release(ctx) }()
 	for leader, err := range client.Watch(ctx, "scheduler", time.Second) {
 		if err == nil && leader.Token != 0 {
 			fmt.Println("forward requests to", leader.Holder)
@@ -277,11 +287,14 @@ func ExampleClient_Watch() {
 func ExampleClient_List() {
 	ctx := context.Background()
 	_, client := newExampleClient()
-	defer client.Close()
+	defer client.Shutdown(context.Background())
 
-	if _, err := client.Acquire(ctx, "report", locker.WithHolder("worker 1")); err != nil {
+	lock, err := client.Acquire(ctx, "report", locker.WithHolder("worker 1"))
+	if err != nil {
 		fmt.Println(err)
+		return
 	}
+	defer func() { _ = lock.Release(ctx) }()
 	for held, err := range client.List(ctx) {
 		fmt.Println(held.Key, "is held by", held.Holder, err)
 	}
@@ -291,7 +304,7 @@ func ExampleClient_List() {
 func ExampleClient_Break() {
 	ctx := context.Background()
 	_, client := newExampleClient()
-	defer client.Close()
+	defer client.Shutdown(context.Background())
 
 	lock, err := client.Acquire(ctx, "upload/9")
 	if err != nil {
@@ -308,7 +321,7 @@ func ExampleClient_Break() {
 
 func ExampleReviewer() {
 	_, client := newExampleClient()
-	defer client.Close()
+	defer client.Shutdown(context.Background())
 
 	reviewer, ok := locker.As[locker.Reviewer](client.Locker())
 	if !ok {

@@ -36,7 +36,7 @@ func Example() {
 	if err != nil {
 		log.Fatal(err)
 	}
-	defer client.Close()
+	defer client.Shutdown(context.Background())
 
 	err = client.Do(ctx, "invoice/42", func(ctx context.Context, lock *locker.Lock) error {
 		fmt.Println("charging under token", lock.Token())
@@ -53,7 +53,7 @@ func ExampleNew() {
 	if err != nil {
 		log.Fatal(err)
 	}
-	defer client.Close()
+	defer client.Shutdown(context.Background())
 
 	_, err = locker.New(membackend.New(), locker.WithTTL(time.Second), locker.WithHeartbeat(time.Second))
 	fmt.Println(err)
@@ -66,7 +66,7 @@ func ExampleOpen() {
 	if err != nil {
 		log.Fatal(err)
 	}
-	fmt.Println(client.Close())
+	fmt.Println(client.Shutdown(context.Background()))
 
 	_, err = locker.Open(context.Background(), "mem://orders?ttl=30s")
 	fmt.Println(err)
@@ -91,7 +91,7 @@ func ExampleOpenLocker() {
 	if err != nil {
 		log.Fatal(err)
 	}
-	defer client.Close()
+	defer client.Shutdown(context.Background())
 	fmt.Println(client.Locker().Capabilities().Backend)
 	// Output: memory
 }
@@ -115,7 +115,7 @@ func ExampleSchemes() {
 
 func ExampleClient_Do() {
 	store, client := newExampleClient()
-	defer client.Close()
+	defer client.Shutdown(context.Background())
 
 	err := client.Do(context.Background(), "invoice/42", func(ctx context.Context, _ *locker.Lock) error {
 		store.Expire("invoice/42") // as if an operator had revoked the lock
@@ -128,7 +128,7 @@ func ExampleClient_Do() {
 
 func ExampleClient_Acquire() {
 	_, client := newExampleClient()
-	defer client.Close()
+	defer client.Shutdown(context.Background())
 
 	run := func(ctx context.Context) (err error) {
 		lock, err := client.Acquire(ctx, "report")
@@ -150,12 +150,13 @@ func ExampleClient_Acquire() {
 func ExampleClient_Inspect() {
 	ctx := context.Background()
 	_, client := newExampleClient(locker.WithHolder("nightly job"))
-	defer client.Close()
+	defer client.Shutdown(context.Background())
 
 	lock, err := client.Acquire(ctx, "report")
 	if err != nil {
 		log.Fatal(err)
 	}
+	defer func() { _ = lock.Release(ctx) }()
 	held, err := client.Inspect(ctx, "report")
 	fmt.Println(held.Holder, held.Token == lock.Token(), err)
 	// Output: nightly job true <nil>
@@ -165,11 +166,13 @@ func ExampleClient_Inspect() {
 func ExampleClient_Locker() {
 	ctx := context.Background()
 	_, client := newExampleClient()
-	defer client.Close()
+	defer client.Shutdown(context.Background())
 	for _, key := range []string{"a", "b"} {
-		if _, err := client.Acquire(ctx, key); err != nil {
+		lock, err := client.Acquire(ctx, key)
+		if err != nil {
 			log.Fatal(err)
 		}
+		defer func() { _ = lock.Release(ctx) }()
 	}
 	if lister, ok := locker.As[locker.Lister](client.Locker()); ok {
 		for held, err := range lister.List(ctx) {
@@ -197,7 +200,7 @@ func ExampleClient_Close() {
 func ExampleAs() {
 	ctx := context.Background()
 	store, client := newExampleClient()
-	defer client.Close()
+	defer client.Shutdown(context.Background())
 	lock, err := client.Acquire(ctx, "stuck")
 	if err != nil {
 		log.Fatal(err)
@@ -226,21 +229,24 @@ func exampleLock(opts ...locker.Option) (*membackend.Store, *locker.Client, *loc
 
 func ExampleLock_Key() {
 	_, client, lock := exampleLock()
-	defer client.Close()
+	defer client.Shutdown(context.Background())
+	defer func() { _ = lock.Release(context.Background()) }()
 	fmt.Println(lock.Key())
 	// Output: k
 }
 
 func ExampleLock_Token() {
 	_, client, lock := exampleLock()
-	defer client.Close()
+	defer client.Shutdown(context.Background())
+	defer func() { _ = lock.Release(context.Background()) }()
 	fmt.Printf("UPDATE account SET fence = %d WHERE id = 42 AND fence <= %[1]d RETURNING balance\n", lock.Token())
 	// Output: UPDATE account SET fence = 1 WHERE id = 42 AND fence <= 1 RETURNING balance
 }
 
 func ExampleLock_Context() {
 	store, client, lock := exampleLock()
-	defer client.Close()
+	defer client.Shutdown(context.Background())
+	defer func() { _ = lock.Release(context.Background()) }()
 	store.Expire("k")
 	ctx := lock.Context()
 	<-ctx.Done()
@@ -250,7 +256,7 @@ func ExampleLock_Context() {
 
 func ExampleLock_Bind() {
 	_, client, lock := exampleLock()
-	defer client.Close()
+	defer client.Shutdown(context.Background())
 	request, cancel := context.WithCancelCause(context.Background())
 	ctx, stop := lock.Bind(request)
 	defer stop()
@@ -265,7 +271,8 @@ func ExampleLock_Bind() {
 
 func ExampleLock_Done() {
 	_, client, lock := exampleLock(locker.WithTTL(50*time.Millisecond), locker.WithoutHeartbeat())
-	defer client.Close()
+	defer client.Shutdown(context.Background())
+	defer func() { _ = lock.Release(context.Background()) }()
 	select {
 	case <-lock.Done():
 		fmt.Println("lost:", errors.Is(lock.Err(), locker.ErrLost))
@@ -278,7 +285,7 @@ func ExampleLock_Done() {
 // Err reads the clock, so call it before a write that must not happen late.
 func ExampleLock_Err() {
 	_, client, lock := exampleLock()
-	defer client.Close()
+	defer client.Shutdown(context.Background())
 	fmt.Println(lock.Err())
 	fmt.Println(lock.Release(context.Background()))
 	fmt.Println(lock.Err())
@@ -291,7 +298,8 @@ func ExampleLock_Err() {
 func ExampleLock_Deadline() {
 	before := time.Now()
 	_, client, lock := exampleLock(locker.WithTTL(10 * time.Second))
-	defer client.Close()
+	defer client.Shutdown(context.Background())
+	defer func() { _ = lock.Release(context.Background()) }()
 	valid := lock.Deadline().Sub(before) // the TTL minus a margin of 102 ms
 	fmt.Println(valid.Round(time.Second/2), valid < 10*time.Second)
 	// Output: 10s true
@@ -300,7 +308,8 @@ func ExampleLock_Deadline() {
 func ExampleLock_Extend() {
 	ctx := context.Background()
 	store, client, lock := exampleLock(locker.WithoutHeartbeat())
-	defer client.Close()
+	defer client.Shutdown(context.Background())
+	defer func() { _ = lock.Release(ctx) }()
 	fmt.Println(lock.Extend(ctx))
 	store.Expire("k")
 	fmt.Println(errors.Is(lock.Extend(ctx), locker.ErrLost))
@@ -312,7 +321,7 @@ func ExampleLock_Extend() {
 func ExampleLock_Release() {
 	ctx := context.Background()
 	_, client, lock := exampleLock()
-	defer client.Close()
+	defer client.Shutdown(context.Background())
 	fmt.Println(lock.Release(ctx))
 	fmt.Println(lock.Release(ctx)) // a second call returns the same result
 	// Output:
@@ -356,13 +365,14 @@ func ExampleCapabilities() {
 
 func ExampleHeldError() {
 	ctx := context.Background()
-	store, client, _ := exampleLock(locker.WithHolder("nightly job"), locker.WithTTL(time.Minute))
-	defer client.Close()
+	store, client, lock := exampleLock(locker.WithHolder("nightly job"), locker.WithTTL(time.Minute))
+	defer client.Shutdown(context.Background())
+	defer func() { _ = lock.Release(ctx) }()
 	other, err := locker.New(store.Locker())
 	if err != nil {
 		log.Fatal(err)
 	}
-	defer other.Close()
+	defer other.Shutdown(context.Background())
 	_, err = other.Acquire(ctx, "k", locker.WithNoWait())
 	if held, ok := errors.AsType[*locker.HeldError](err); ok {
 		fmt.Println("held by", held.Holder, "for", held.Remaining.Round(time.Minute))
@@ -378,7 +388,7 @@ func ExampleLostError() {
 
 func ExampleDoError() {
 	store, client := newExampleClient()
-	defer client.Close()
+	defer client.Shutdown(context.Background())
 	err := client.Do(context.Background(), "k", func(context.Context, *locker.Lock) error {
 		store.Expire("k")
 		return errors.New("half done")
@@ -403,7 +413,7 @@ func ExampleWithLogger() {
 		return a
 	}}
 	_, client := newExampleClient(locker.WithLogger(slog.New(slog.NewTextHandler(os.Stdout, short))))
-	defer client.Close()
+	defer client.Shutdown(context.Background())
 	err := client.Do(context.Background(), "k", func(context.Context, *locker.Lock) error {
 		return client.Locker().Close() // makes the release fail
 	})

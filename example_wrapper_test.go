@@ -62,7 +62,7 @@ func Example_wrapper() {
 	if err != nil {
 		log.Fatal(err)
 	}
-	defer client.Close()
+	defer client.Shutdown(context.Background())
 
 	err = client.Do(ctx, "report", func(ctx context.Context, lock *locker.Lock) error {
 		holding, err := client.Inspect(ctx, "report") // reaches the backend through Unwrap
@@ -96,7 +96,7 @@ func ExampleRefuser() {
 	if err != nil {
 		log.Fatal(err)
 	}
-	defer client.Close()
+	defer client.Shutdown(context.Background())
 	_, err = client.Acquire(context.Background(), "report")
 	fmt.Println(errors.Is(err, locker.ErrUnavailable))
 	// Output: true

@@ -50,7 +50,7 @@ func ExampleNew() {
 	if err != nil {
 		log.Fatal(err)
 	}
-	defer client.Close()
+	defer client.Shutdown(context.Background())
 
 	err = client.Do(ctx, "invoice/42", func(ctx context.Context, lock *locker.Lock) error {
 		held, err := backend.Inspect(ctx, lock.Key())

@@ -75,7 +75,7 @@ func ExampleNetwork() {
 		fmt.Println(err)
 		return
 	}
-	defer client.Close()
+	defer client.Shutdown(context.Background())
 	err = client.Do(context.Background(), "invoice/42", func(ctx context.Context, _ *locker.Lock) error {
 		net.Cut()
 		<-ctx.Done() // renewal fails, so ctx is canceled

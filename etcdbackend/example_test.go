@@ -34,7 +34,7 @@ func ExampleNew() {
 		fmt.Println(err)
 		return
 	}
-	defer client.Close()
+	defer client.Shutdown(context.Background())
 
 	err = client.Do(ctx, "invoice/42", func(ctx context.Context, lock *locker.Lock) error {
 		fmt.Println("holding", lock.Key())

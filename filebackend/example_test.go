@@ -36,7 +36,7 @@ func ExampleNew() {
 	if err != nil {
 		log.Fatal(err)
 	}
-	defer client.Close()
+	defer client.Shutdown(context.Background())
 	err = client.Do(ctx, "nightly report", func(context.Context, *locker.Lock) error {
 		fmt.Println("no other process of this host writes the report")
 		return nil
@@ -57,10 +57,12 @@ func Example_url() {
 	if err != nil {
 		log.Fatal(err)
 	}
-	defer client.Close()
-	if _, err := client.Acquire(ctx, "nightly report"); err != nil {
+	defer client.Shutdown(context.Background())
+	lock, err := client.Acquire(ctx, "nightly report")
+	if err != nil {
 		log.Fatal(err)
 	}
+	defer func() { _ = lock.Release(ctx) }()
 	holding, err := client.Inspect(ctx, "nightly report")
 	fmt.Println(holding.Holder, err)
 	// Output:

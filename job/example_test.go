@@ -28,7 +28,7 @@ func newClient() *locker.Client {
 // The first run fails after two pages. The second recovers it and resumes.
 func ExampleJob_Do() {
 	ctx, client := context.Background(), newClient()
-	defer client.Close()
+	defer client.Shutdown(context.Background())
 	const pages = 3
 	sourceDown := true
 	importPage := func(_ context.Context, _ string, page int) error {
@@ -90,7 +90,7 @@ func ExampleRun_SaveTx() {
 	if err != nil {
 		log.Fatal(err)
 	}
-	defer client.Close()
+	defer client.Shutdown(context.Background())
 
 	importPage := func(ctx context.Context, run *job.Run, page int) error {
 		tx, err := db.BeginTx(ctx, nil)
@@ -122,7 +122,7 @@ func ExampleRun_SaveTx() {
 
 func ExampleJob_Do_daily() {
 	ctx, client := context.Background(), newClient()
-	defer client.Close()
+	defer client.Shutdown(context.Background())
 	berlin, err := time.LoadLocation("Europe/Berlin")
 	if err != nil {
 		log.Fatal(err)
@@ -155,7 +155,7 @@ func ExampleJob_Do_daily() {
 
 func ExampleJob_Do_oncePerPeriod() {
 	ctx, client := context.Background(), newClient()
-	defer client.Close()
+	defer client.Shutdown(context.Background())
 
 	j := job.Job{Key: "invoices", Period: "2026-12", Work: func(_ context.Context, run *job.Run) error {
 		fmt.Println("sending the invoices for", run.Period)
@@ -174,7 +174,7 @@ func ExampleJob_Do_oncePerPeriod() {
 // A backfill runs an older period, and leaves the newer ones as they are.
 func ExampleJob_Do_backfill() {
 	ctx, client := context.Background(), newClient()
-	defer client.Close()
+	defer client.Shutdown(context.Background())
 
 	j := job.Job{Key: "invoices", Months: 1, Location: time.UTC, Work: func(_ context.Context, run *job.Run) error {
 		fmt.Println("sending the invoices for", run.Period)
@@ -198,7 +198,7 @@ func ExampleJob_Do_backfill() {
 // Each run continues where the last one ended.
 func ExampleJob_Do_incremental() {
 	ctx, client := context.Background(), newClient()
-	defer client.Close()
+	defer client.Shutdown(context.Background())
 
 	j := job.Job{Key: "sync", KeepCheckpoint: true, Work: func(ctx context.Context, run *job.Run) error {
 		cursor, _ := strconv.Atoi(string(run.Resume))
@@ -218,7 +218,7 @@ func ExampleJob_Do_incremental() {
 // A new leader finishes what the last one left undone.
 func ExampleJob_DoLocked() {
 	client := newClient()
-	defer client.Close()
+	defer client.Shutdown(context.Background())
 
 	j := job.Job{Key: "compaction", Every: 24 * time.Hour, Location: time.UTC, Work: func(context.Context, *job.Run) error {
 		fmt.Println("compacting")
@@ -235,7 +235,7 @@ func ExampleJob_DoLocked() {
 
 func ExampleJob_Status() {
 	ctx, client := context.Background(), newClient()
-	defer client.Close()
+	defer client.Shutdown(context.Background())
 
 	j := job.Job{Key: "backup", Work: func(context.Context, *job.Run) error { return errors.New("disk full") }}
 	_ = j.Do(ctx, client)
@@ -249,7 +249,7 @@ func ExampleJob_Status() {
 
 func ExampleJob_Delete() {
 	ctx, client := context.Background(), newClient()
-	defer client.Close()
+	defer client.Shutdown(context.Background())
 
 	j := job.Job{Key: "backup", Period: "2026-12-25", Work: func(context.Context, *job.Run) error { return nil }}
 	fmt.Println(j.Do(ctx, client))

@@ -21,7 +21,7 @@ func Example() {
 		log.Print(err)
 		return
 	}
-	defer client.Close()
+	defer client.Shutdown(context.Background())
 	err = client.Lead(ctx, "scheduler", func(ctx context.Context, lock *locker.Lock) error {
 		log.Println("leading with token", lock.Token())
 		<-ctx.Done()
@@ -44,7 +44,7 @@ func ExampleNew() {
 	if err != nil {
 		log.Fatal(err)
 	}
-	defer client.Close()
+	defer client.Shutdown(context.Background())
 	err = client.Do(ctx, "report", func(context.Context, *locker.Lock) error {
 		fmt.Println("writing the report")
 		return nil

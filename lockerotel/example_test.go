@@ -20,7 +20,7 @@ func ExampleNewObserver() {
 	if err != nil {
 		log.Fatal(err)
 	}
-	defer client.Close()
+	defer client.Shutdown(context.Background())
 	fmt.Println(client.Do(ctx, "invoice/42", func(context.Context, *locker.Lock) error { return nil }))
 	// Output: <nil>
 }

@@ -15,7 +15,7 @@ func ExampleNew() {
 	if err != nil {
 		log.Fatal(err)
 	}
-	defer client.Close()
+	defer client.Shutdown(context.Background())
 	err = client.Do(context.Background(), "invoice/42", func(_ context.Context, lock *locker.Lock) error {
 		fmt.Println("charging under token", lock.Token())
 		return nil
@@ -34,16 +34,18 @@ func ExampleNewStore() {
 	if err != nil {
 		log.Fatal(err)
 	}
-	defer monday.Close()
+	defer monday.Shutdown(context.Background())
 	tuesday, err := locker.New(store.Locker(), locker.WithNoWait())
 	if err != nil {
 		log.Fatal(err)
 	}
-	defer tuesday.Close()
+	defer tuesday.Shutdown(context.Background())
 
-	if _, err := monday.Acquire(ctx, "report"); err != nil {
+	lock, err := monday.Acquire(ctx, "report")
+	if err != nil {
 		log.Fatal(err)
 	}
+	defer func() { _ = lock.Release(ctx) }()
 	_, err = tuesday.Acquire(ctx, "report")
 	fmt.Println(errors.Is(err, locker.ErrHeld))
 	held, _ := errors.AsType[*locker.HeldError](err)
@@ -60,7 +62,7 @@ func ExampleStore_Expire() {
 	if err != nil {
 		log.Fatal(err)
 	}
-	defer client.Close()
+	defer client.Shutdown(context.Background())
 	err = client.Do(context.Background(), "invoice/42", func(ctx context.Context, _ *locker.Lock) error {
 		backend.Store().Expire("invoice/42")
 		<-ctx.Done()
@@ -82,11 +84,13 @@ func ExampleStore_Holdings() {
 	if err != nil {
 		log.Fatal(err)
 	}
-	defer client.Close()
+	defer client.Shutdown(context.Background())
 	for _, key := range []string{"b", "a"} {
-		if _, err := client.Acquire(ctx, key); err != nil {
+		lock, err := client.Acquire(ctx, key)
+		if err != nil {
 			log.Fatal(err)
 		}
+		defer func() { _ = lock.Release(ctx) }()
 	}
 	for _, h := range backend.Store().Holdings() {
 		fmt.Println(h.Key, h.Holder, h.Token)
@@ -103,7 +107,7 @@ func Example_url() {
 	if err != nil {
 		log.Fatal(err)
 	}
-	defer client.Close()
+	defer client.Shutdown(context.Background())
 	lock, err := client.Acquire(ctx, "report")
 	if err != nil {
 		log.Fatal(err)
@@ -113,15 +117,18 @@ func Example_url() {
 	if err != nil {
 		log.Fatal(err)
 	}
-	defer other.Close()
+	defer other.Shutdown(context.Background())
 	_, err = other.Acquire(ctx, "report", locker.WithNoWait())
 	fmt.Println(errors.Is(err, locker.ErrHeld))
 
 	if err := lock.Release(ctx); err != nil {
 		log.Fatal(err)
 	}
-	_, err = other.Acquire(ctx, "report", locker.WithNoWait())
-	fmt.Println(err)
+	lock, err = other.Acquire(ctx, "report", locker.WithNoWait())
+	if err != nil {
+		log.Fatal(err)
+	}
+	fmt.Println(lock.Release(ctx))
 	// Output:
 	// true
 	// <nil>
@@ -133,7 +140,7 @@ func ExampleStore_Lose() {
 	if err != nil {
 		log.Fatal(err)
 	}
-	defer client.Close()
+	defer client.Shutdown(context.Background())
 	fmt.Println(client.Do(context.Background(), "report", func(context.Context, *locker.Lock) error {
 		store.Lose("report", locker.ReasonDisconnected)
 		return nil

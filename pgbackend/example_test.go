@@ -34,7 +34,7 @@ func ExampleNew() {
 		fmt.Println(err)
 		return
 	}
-	defer client.Close()
+	defer client.Shutdown(context.Background())
 
 	err = client.Do(ctx, "invoice/42", func(ctx context.Context, lock *locker.Lock) error {
 		fmt.Println("holding", lock.Key())
@@ -213,12 +213,13 @@ func ExampleBackend_InspectSession() {
 		fmt.Println(err)
 		return
 	}
-	defer client.Close()
+	defer client.Shutdown(context.Background())
 	lock, err := client.Acquire(ctx, "report")
 	if err != nil {
 		fmt.Println(err)
 		return
 	}
+	defer func() { _ = lock.Release(ctx) }()
 
 	session, held, err := l.(*pgbackend.Backend).InspectSession(ctx, lock.Key())
 	fmt.Println(session.Label, held, err)

@@ -20,7 +20,7 @@ func ExampleGuard_withLock() {
 		fmt.Println(err)
 		return
 	}
-	defer client.Close()
+	defer client.Shutdown(context.Background())
 
 	err = client.Do(ctx, "cart/42", func(ctx context.Context, lock *locker.Lock) error {
 		guard := redisbackend.NewGuard(redisClient)

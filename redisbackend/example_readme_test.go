@@ -10,6 +10,29 @@ import (
 	"github.com/locker/locker/redisbackend"
 )
 
+// Importing the package registers its URL schemes.
+func Example_url() {
+	sendInvoice := func(ctx context.Context, token uint64) error {
+		fmt.Println("has a token:", token > 0)
+		return ctx.Err()
+	}
+	run := func(ctx context.Context, url string) error {
+		client, err := locker.Open(ctx, url) // such as "redis://localhost:6379"
+		if err != nil {
+			return err
+		}
+		defer client.Shutdown(context.Background())
+
+		return client.Do(ctx, "invoice/42", func(ctx context.Context, lock *locker.Lock) error {
+			return sendInvoice(ctx, lock.Token()) // ctx is canceled if the lock is lost
+		})
+	}
+	fmt.Println("error:", run(context.Background(), "redis://"+exampleAddr()))
+	// Output:
+	// has a token: true
+	// error: <nil>
+}
+
 // The locks share the application's client, with its credentials, hooks and connections.
 func Example_existingClient() {
 	redisClient := redis.NewClient(&redis.Options{Addr: exampleAddr()})
@@ -29,7 +52,7 @@ func Example_existingClient() {
 		if err != nil {
 			return err
 		}
-		defer client.Close()
+		defer client.Shutdown(context.Background())
 
 		return client.Do(ctx, "invoice/42", sendInvoice)
 	}

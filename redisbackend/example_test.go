@@ -29,7 +29,7 @@ func ExampleNew() {
 		fmt.Println(err)
 		return
 	}
-	defer client.Close()
+	defer client.Shutdown(context.Background())
 
 	err = client.Do(ctx, "invoice/42", func(ctx context.Context, lock *locker.Lock) error {
 		fmt.Println("holding", lock.Key())
@@ -41,8 +41,9 @@ func ExampleNew() {
 	// error: <nil>
 }
 
-// Both replicas must confirm each grant, so a failover cannot free a held lock. The equivalent URL
-// is redis+sentinel://sentinel1,sentinel2,sentinel3/mymaster?replicas=2.
+// Both replicas must confirm each grant, so a failover cannot free a held lock. Nothing is granted
+// or renewed while one of the three servers is down. The equivalent URL is
+// redis+sentinel://sentinel1,sentinel2,sentinel3/mymaster?replicas=2.
 func ExampleNew_sentinel() {
 	ctx := context.Background()
 	redisClient := redis.NewFailoverClient(&redis.FailoverOptions{
@@ -77,7 +78,7 @@ func ExampleNewRedlock() {
 	var clients []*redis.Client
 	for _, addr := range []string{"host1:6379", "host2:6379", "host3:6379"} {
 		client := redis.NewClient(&redis.Options{Addr: addr})
-		defer client.Close()
+		defer client.Shutdown(context.Background())
 		clients = append(clients, client)
 	}
 	backend, err := redisbackend.NewRedlock(context.Background(), clients, redisbackend.RedlockOptions{})
@@ -121,7 +122,7 @@ func ExampleBackend_Break() {
 		fmt.Println(err)
 		return
 	}
-	defer client.Close()
+	defer client.Shutdown(context.Background())
 	lock, err := client.Acquire(ctx, "report")
 	if err != nil {
 		fmt.Println(err)
@@ -158,7 +159,7 @@ func ExampleBackend_Forget() {
 		fmt.Println(err)
 		return
 	}
-	defer client.Close()
+	defer client.Shutdown(context.Background())
 	err = client.Do(ctx, "upload/9f3c", func(ctx context.Context, _ *locker.Lock) error { return ctx.Err() })
 	backend, _ := locker.As[*redisbackend.Backend](client.Locker())
 	fmt.Println(err, backend.Forget(ctx, "upload/9f3c"))

@@ -21,7 +21,7 @@ func Example() {
 	if err != nil {
 		log.Panic(err)
 	}
-	defer client.Close()
+	defer client.Shutdown(context.Background())
 
 	err = client.Do(ctx, "invoices", func(context.Context, *locker.Lock) error {
 		fmt.Println("sending invoices")
@@ -51,7 +51,7 @@ func ExampleNew() {
 	if err != nil {
 		log.Panic(err)
 	}
-	defer client.Close()
+	defer client.Shutdown(context.Background())
 
 	fmt.Println(client.Ping(ctx))
 	// Output: <nil>

@@ -32,7 +32,7 @@ func Example_existingPool() {
 		fmt.Println("holding", lock.Key())
 		return nil
 	}))
-	fmt.Println(client.Close(), backend.Close(), db.PingContext(ctx))
+	fmt.Println(client.Shutdown(ctx), backend.Close(), db.PingContext(ctx))
 	// Output:
 	// holding invoice/42
 	// <nil>

@@ -32,7 +32,7 @@ func ExampleNew() {
 	if err != nil {
 		log.Fatal(err)
 	}
-	defer client.Close()
+	defer client.Shutdown(context.Background())
 
 	err = client.Do(ctx, "invoice/42", func(_ context.Context, lock *locker.Lock) error {
 		fmt.Println("holding", lock.Key())

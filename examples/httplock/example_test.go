@@ -19,7 +19,7 @@ func Example() {
 		fmt.Println(err)
 		return
 	}
-	defer client.Close()
+	defer client.Shutdown(context.Background())
 	err = client.Do(context.Background(), "invoice/42", func(_ context.Context, lock *locker.Lock) error {
 		fmt.Println("working under the lock", lock.Key())
 		return nil

@@ -47,12 +47,12 @@ func run(ctx context.Context, out io.Writer) error {
 	if err != nil {
 		return err
 	}
-	defer a.Close()
+	defer a.Shutdown(context.Background())
 	b, err := locker.New(store.Locker(), locker.WithHolder("B"))
 	if err != nil {
 		return err
 	}
-	defer b.Close()
+	defer b.Shutdown(context.Background())
 
 	importJob := job.Job{
 		Key: "import",

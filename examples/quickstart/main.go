@@ -26,7 +26,7 @@ func run(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	defer func() { _ = client.Shutdown(ctx) }()
+	defer client.Shutdown(context.Background())
 
 	err = client.Do(ctx, "report", buildReport, locker.WithNoWait())
 	if errors.Is(err, locker.ErrHeld) {

@@ -8,23 +8,34 @@ import (
 	"testing"
 )
 
-// TestSnippets checks that the manual's Go code is copied from examples that compile and run.
+// TestSnippets checks that the Go code of the manual and the package comment is copied from examples that compile and run.
 func TestSnippets(t *testing.T) {
 	indent := regexp.MustCompile(`(?m)^\t+`)
-	goBlock := regexp.MustCompile("(?s)```go(\n.*?)```")
 	examples := indent.ReplaceAllString(readFiles(t, "example*_test.go", "*/example*_test.go", "examples/*/main.go", "examples/recipes/*.go"), "")
 
-	for _, page := range []string{"README.md", "docs/guide.md", "docs/services.md", "docs/jobs.md", "docs/migrating.md", "docs/kubernetes.md"} {
-		blocks := goBlock.FindAllStringSubmatch(readFiles(t, page), -1)
+	for _, page := range []string{"doc.go", "README.md", "docs/guide.md", "docs/services.md", "docs/jobs.md", "docs/migrating.md", "docs/kubernetes.md"} {
+		blocks := goBlocks(t, page)
 		if len(blocks) == 0 {
 			t.Errorf("%s: found no Go code", page)
 		}
 		for _, block := range blocks {
-			if !strings.Contains(examples, indent.ReplaceAllString(block[1], "")) {
-				t.Errorf("%s: this code is in no example:%s", page, block[1])
+			if !strings.Contains(examples, indent.ReplaceAllString(block, "")) {
+				t.Errorf("%s: this code is in no example:%s", page, block)
 			}
 		}
 	}
+}
+
+// goBlocks returns the code in a page or a package comment. Each block starts with a newline.
+func goBlocks(t *testing.T, file string) []string {
+	t.Helper()
+	text := readFiles(t, file)
+	if filepath.Ext(file) == ".md" {
+		return captures(regexp.MustCompile("(?s)```go(\n.*?)```"), text)
+	}
+	markersAndImports := regexp.MustCompile(`(?m)^//(\timport .*)?`) // an example's imports are elsewhere
+	indented := regexp.MustCompile(`(\n\t.*(?:\n+\t.*)*\n)`)
+	return captures(indented, markersAndImports.ReplaceAllString(text, ""))
 }
 
 func TestIndexListsEveryPage(t *testing.T) {

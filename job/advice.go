@@ -132,11 +132,16 @@ func lateRetryWarning(unfinished string) warning {
 	}
 }
 
-func supersededWarning(period, newest string) warning {
-	return warning{
+func supersededWarning(skipped Job, period, newest string) warning {
+	w := warning{
 		message: "the job was skipped, although its period may never have run" + toBackfill,
 		period:  period, newest: newest, backfill: backfillFlags(period),
 	}
+	if namesItsPeriods := skipped.length() == ""; namesItsPeriods { // a forced run leaves the newest name in place
+		w.message += "; but if the newest name is a mistake, all earlier ones are skipped until you erase the record " +
+			"and its checkpoint (locker reset, or Job.Delete)"
+	}
+	return w
 }
 
 // hostZoneName returns a name for the host's zone that means the same on other hosts, if there is one.

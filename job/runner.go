@@ -123,7 +123,7 @@ func (r *runner) skip(ctx context.Context, reason error) error {
 		}
 	}
 	if r.state.leftUndone(r.job, r.period) {
-		supersededWarning(r.period, r.state.NewestPeriod).log(ctx, r.job.Key)
+		supersededWarning(r.job, r.period, r.state.NewestPeriod).log(ctx, r.job.Key)
 	}
 	r.skipped = true
 	return r.job.fail(reason)

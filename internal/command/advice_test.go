@@ -56,6 +56,34 @@ func TestAdviceAfterASkipAtMidnight(t *testing.T) {
 	}
 }
 
+// On 1 January 2027, date +%Y-W%V prints 2027-W53.
+func TestAdviceAfterAMisnamedPeriod(t *testing.T) {
+	t.Parallel()
+	j := newRecorded(t)
+	const line = "locker run --key k --period "
+	j.prints(line+"2027-W53 true", 0, "")
+	remedy := j.advised(line+"2027-W01 true", `its checkpoint \(`)
+	j.start(remedy+" k --yes").ends(exitOK, "")
+	for _, week := range []string{"2027-W01", "2027-W02"} {
+		j.prints(line+week+printPeriod, 0, week+"\n")
+	}
+}
+
+func TestAdviceOnAFlagAfterTheJob(t *testing.T) {
+	t.Parallel()
+	j := newRecorded(t)
+	j.start("locker run --verbose /bin/true --once-per day").ends(exitOK, "--once-per goes to the job")
+	j.start("locker run --verbose /bin/true x --url=redis://:secret@db1").ends(exitOK, "--url goes to the job")
+	for _, silent := range []string{
+		"true --once-per day", // as under cron
+		"--verbose -- true --once-per day",
+		"--verbose --key k true --key id.pem",
+		"--verbose /bin/true -n -c --version --other",
+	} {
+		j.prints("locker run "+silent+" 2>&1", 0, "")
+	}
+}
+
 func TestAdviceAfterALostLocalDay(t *testing.T) {
 	t.Parallel()
 	j := newRecorded(t)

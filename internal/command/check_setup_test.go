@@ -50,6 +50,10 @@ func TestAdviceOnANewPostgreSQLDatabase(t *testing.T) {
 	d.followAdvice(t, tables+"&table=My-Locks.leases", exitUsage, "ddl=true", "check", "--review")
 	d.followAdvice(t, tables+"&table=b.leases", exitUsage, "CREATE SCHEMA", "run", "true")
 	d.followAdvice(t, advisory, exitOK, "CREATE SEQUENCE", "check", "--review")
+	for _, url := range []string{tables, advisory} {
+		d.followAdvice(t, url, exitUsage, "records", "run", "--record", "true")
+		run(t, "/unused", "run", "--url", url, "--record", "true").ends(exitOK, "")
+	}
 	d.followAdvice(t, advisory+"&sequence=c.tokens", exitOK, "CREATE SCHEMA", "check", "--review")
 	d.followAdvice(t, advisory+"&sequence=d.tokens", exitUsage, "CREATE SCHEMA", "run", "true")
 	run(t, "/unused", "check", "--review", tables+"&table=b.other&ddl=true").ends(exitOK, "No unsafe setting")

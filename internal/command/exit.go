@@ -41,6 +41,9 @@ type exitError int
 
 func (e exitError) Error() string { return fmt.Sprintf("exit code %d", int(e)) }
 
+// A setupError ends in statements for an administrator to paste, so nothing may follow its text.
+type setupError struct{ error }
+
 // exitCode reports err and returns the program's exit code. It may not return for a signalError.
 func exitCode(err error) int {
 	if err == nil {
@@ -62,7 +65,9 @@ func exitCode(err error) int {
 		return exitUsage
 	}
 	printMessage("%s", describe(err))
-	if _, noHelpTopic := errors.AsType[cli.ExitCoder](err); noHelpTopic || isBadInput(err) {
+	_, needsSetup := errors.AsType[setupError](err)
+	_, noHelpTopic := errors.AsType[cli.ExitCoder](err)
+	if needsSetup || noHelpTopic || isBadInput(err) {
 		return exitUsage
 	}
 	return exitUnavailable

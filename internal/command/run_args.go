@@ -79,10 +79,25 @@ func (c commandLine) lookPath(name string) (string, error) {
 	if err != nil {
 		return "", cannotRun(name, err, hint)
 	}
-	if !c.dashes && slices.Contains(c.operands, "--") {
+	switch misplaced := slices.IndexFunc(c.operands, c.mayBeOwnFlag); {
+	case c.dashes:
+	case slices.Contains(c.operands, "--"):
 		advise("running %q, not the command after -- (put -- before it to confirm)%s", name, hint)
+	case misplaced >= 0:
+		advise("--%s goes to the job, not to locker; move it before %q, or put -- there to confirm", flagName(c.operands[misplaced]), name)
 	}
 	return path, nil
+}
+
+// mayBeOwnFlag reports whether an argument of the job may have been meant for locker. It ignores short
+// flags and those that most programs have.
+func (c commandLine) mayBeOwnFlag(word string) bool {
+	name := flagName(word)
+	if !strings.HasPrefix(word, "--") || slices.Contains([]string{"help", "verbose", "version"}, name) {
+		return false
+	}
+	alreadyGiven := slices.ContainsFunc(c.options, func(o option) bool { return flagName(o.word) == name })
+	return c.lookup(name) != nil && !alreadyGiven
 }
 
 // programHint returns the end of a message about the job's program. If no "--" precedes the program,

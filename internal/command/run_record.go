@@ -264,7 +264,10 @@ func recordStore(l locker.Locker) (locker.RecordStore, error) {
 
 // recordError makes it a usageError if the server's topology, settings or permissions rule out records.
 func recordError(err error) error {
-	if errors.Is(err, errors.ErrUnsupported) || backendutil.NeedsSetup(err) {
+	switch {
+	case backendutil.NeedsSetup(err):
+		return setupError{err}
+	case errors.Is(err, errors.ErrUnsupported):
 		return usagef("%s", describe(err))
 	}
 	return err

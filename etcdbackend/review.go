@@ -88,7 +88,7 @@ func (b *Backend) reviewStorage(ctx context.Context) (locker.Finding, error) {
 		return warning(fmt.Sprintf("the server reports %q; see etcdctl alarm list", strings.Join(status.Errors, "; "))), nil
 	case exceeds(status, 80):
 		return warning("the database has used over 80% of --quota-backend-bytes, and grants no locks " +
-			"once it is full; set --auto-compaction-retention and defragment"), nil
+			"once it is full; set --auto-compaction-retention and defragment, which blocks each member while it runs"), nil
 	}
 	return locker.Finding{Message: fmt.Sprintf("no alarms; the database uses %.1f MB", float64(status.DbSize)/1e6)}, nil
 }
@@ -103,7 +103,7 @@ const (
 // reviewCompaction reads at old revisions, because etcd does not report its compaction settings.
 func (b *Backend) reviewCompaction(ctx context.Context) (locker.Finding, error) {
 	const advice = "a full database refuses the writes of all applications; " +
-		"run the servers with --auto-compaction-retention=10m"
+		"run the servers with --auto-compaction-retention=10m, unless another application needs older revisions"
 	revision, err := b.queues.Revision(ctx)
 	if err != nil {
 		return locker.Finding{}, err

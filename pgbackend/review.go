@@ -55,14 +55,15 @@ func (b *Backend) review(ctx context.Context) ([]locker.Finding, error) {
 		finding("permissions", canWait, "the role can take locks and wait for them",
 			"the role cannot wait for locks: grant it USAGE ON LANGUAGE plpgsql"),
 		finding("capacity", b.opts.MaxLocks <= defaultMaxLocks(control), limit,
-			limit+": lower max_locks or raise max_locks_per_transaction"),
+			limit+": lower max_locks or raise max_locks_per_transaction, which needs a restart"),
 		finding("guard", guards < 2, "the database has at most one guard table",
 			"the schemas "+schemas+" each have a table locker_guards, and Guard follows search_path: "+
 				"writers that use different tables do not fence each other"),
 		finding("replicas", standbys == 0, "no standby is connected",
 			"locks are not replicated: a failover frees them, and the old primary grants them until it is stopped"),
 		finding("persistence", durable, "job records survive a crash",
-			"a crash or power loss can lose the latest job records: set fsync and synchronous_commit to on"),
+			"a crash or power loss can lose the latest job records: set fsync and synchronous_commit to on, "+
+				"so that commits wait for the disk and any synchronous standby"),
 	}
 	if logsRounds := slowMillis >= 0 && slowMillis <= 2*maxWait.Milliseconds(); logsRounds {
 		findings = append(findings, slowLogFinding(slowMillis, role))

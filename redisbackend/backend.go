@@ -42,7 +42,7 @@ type Options struct {
 	Prefix string
 	// Replicas is how many replicas must confirm each grant and renewal, within a second. If it is
 	// all replicas of the primary, a failover cannot free a held lock, but nothing is granted or
-	// renewed while a replica is down. Raise it when you add a replica.
+	// renewed while a replica is down or syncing, as after every failover. Raise it when you add a replica.
 	Replicas int
 	// Retention is how long the server keeps the last token of a lock that is no longer held.
 	// Tokens keep increasing if the server's clock is set back by less than this. The default is

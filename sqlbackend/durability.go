@@ -58,7 +58,8 @@ func (s *store) warnOfLowDefault(ctx context.Context, server settings) {
 }
 
 const lowDefaultWarning = "the connection string, role or database lowers synchronous_commit, " +
-	"so a failover or crash can give a lock two holders: set synchronous_commit=on for the locks' connections"
+	"so a failover or crash can give a lock two holders: set synchronous_commit=on for the locks' connections, " +
+	"which then wait for any synchronous standby, even one that is down"
 
 func (s *store) hasLowDefault(ctx context.Context, server settings) bool {
 	level := server.commitLevel()

@@ -32,7 +32,8 @@ func (s *store) review(ctx context.Context) ([]locker.Finding, error) {
 	persistence := locker.Finding{Topic: "persistence", Message: "locks and job records survive a crash"}
 	if server.unsynced() {
 		persistence.Severity = locker.SeverityWarning
-		persistence.Message = "a crash or power loss can free locks and lose the latest job records: set " + s.sql.durability
+		persistence.Message = "a crash or power loss can free locks and lose the latest job records: set " + s.sql.durability +
+			"; commits then wait for the disk and any synchronous replica"
 	} else if s.hasLowDefault(ctx, server) {
 		persistence.Severity = locker.SeverityWarning
 		persistence.Message = lowDefaultWarning

@@ -115,7 +115,7 @@ func (r Report) topic(name string, assess func(Server) (locker.Severity, string)
 }
 
 func (Report) eviction(s Server) (locker.Severity, string) {
-	const advice = "; use noeviction or a volatile-* policy"
+	const advice = "; use noeviction or a volatile-* policy, under which a full server can refuse every application's writes, or give the locks their own server"
 	policy := s.info.Field("maxmemory_policy")
 	setting := "maxmemory-policy is " + policy
 	switch {
@@ -144,7 +144,7 @@ func (r Report) persistence(s Server) (locker.Severity, string) {
 	case appendOnly == "" || s.fsync == "":
 		return locker.SeverityWarning, "appendfsync is unknown; unless it is always, a crash can " + loss
 	case s.fsync != "always":
-		return locker.SeverityWarning, "appendfsync is " + s.fsync + ", so a crash can " + loss + "; always prevents that"
+		return locker.SeverityWarning, "appendfsync is " + s.fsync + ", so a crash can " + loss + "; always prevents that, but makes every application's writes wait for the disk"
 	}
 	return locker.SeverityOK, "appendonly is yes and appendfsync is always, so " + survivors + " survive a crash"
 }
@@ -156,7 +156,8 @@ func (r Report) replicas(s Server) (locker.Severity, string) {
 	case s.info.Field("connected_slaves") == "":
 		return locker.SeverityWarning, "the number of replicas is unknown; a failover may free held locks"
 	case connected > required:
-		return locker.SeverityWarning, fmt.Sprintf("%s, so a failover can free held locks; replicas=%d prevents that", counts, connected)
+		return locker.SeverityWarning, fmt.Sprintf("%s, so a failover can free held locks; replicas=%d prevents that, "+
+			"but then no lock is granted or renewed while any of these servers is down or syncing, so even a manual failover needs a longer TTL", counts, connected)
 	case connected < required:
 		return locker.SeverityWarning, counts + ", so no lock can be granted or renewed"
 	}

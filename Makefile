@@ -2,10 +2,12 @@
 # their own, so that they raise no version in go.mod, and are built into bin/.
 
 .DEFAULT_GOAL := help
-.PHONY: help setup setup-long test-short test test-all test-long test-modules check vulncheck images mmdebstrap test-containers test-mysql test-matrix bench torture model mutate mutate-safety update
+.PHONY: help setup setup-long test-short test test-all test-long test-modules check vulncheck images mmdebstrap test-containers test-mysql test-matrix bench torture model mutate mutate-safety tidy update
 .NOTPARALLEL: # many tests depend on timing
 
 NESTED := bench containers examples/recipes internal/test/drivers lockerotel s3backend
+# s3backend has a script in place of go mod tidy.
+PLAIN_MODULES := . $(filter-out s3backend,$(NESTED))
 PUBLISHED := . lockerotel s3backend
 # Code in nested modules is linted from this commit on.
 RELEASE := 2eec176
@@ -84,13 +86,15 @@ LINT := GOFLAGS="$$(go env GOFLAGS) -race" $(CURDIR)/bin/golangci-lint run
 # Go 1.26's own vet has neither of these two analyzers.
 CROSS_VET := bin/vet -scannererr=false -sqlrowserr=false
 
+UNTIDY := { echo "check: a go.mod or go.sum is out of date: run make tidy" >&2; exit 1; }
+
 check: bin/actionlint bin/golangci-lint bin/vet ## vet and lint every module and the workflow, and check formatting and go.mod
+	for module in $(PLAIN_MODULES); do go -C $$module mod tidy -diff || $(UNTIDY); done
+	s3backend/tidy.sh -diff || $(UNTIDY)
 	bin/actionlint .github/workflows/*.yml
 	bin/golangci-lint fmt --diff
 	$(LINT) ./...
 	set -e; for module in . $(NESTED); do go -C $$module vet -race ./...; done
-	set -e; for module in . $(filter-out s3backend,$(NESTED)); do go -C $$module mod tidy -diff; done
-	s3backend/tidy.sh -diff
 	GOOS=darwin GOARCH=arm64 $(CROSS_VET) ./...
 	GOOS=windows GOARCH=amd64 $(CROSS_VET) ./...
 	set -e; for module in $(NESTED); do (cd $$module && $(LINT) --new-from-rev $(RELEASE) ./...); done
@@ -147,8 +151,13 @@ mutate: ## run the conformance suite against mutants of three backends; FLAGS="-
 mutate-safety: setup-long $(UNPACKED_MYSQLD) ## remove each condition of "Why it is safe", and see its test fail; FLAGS="-run etcd" selects some
 	PATH="$(CURDIR)/bin:$$PATH" LOCKER_TEST_MYSQLD=$(MYSQLD) go run ./internal/test/safety/mutate $(FLAGS)
 
-update: ## regenerate the golden files and docs/command.md; review the diff
-	go test ./internal/test/repo -count=1 -run '^(TestAPI|TestModules)$$' -update
+tidy: ## after a dependency has changed, tidy the modules and regenerate modules.golden
+	set -e; for module in $(PLAIN_MODULES); do go -C $$module mod tidy; done
+	s3backend/tidy.sh
+	go test ./internal/test/repo -count=1 -run '^TestModules$$' -update
+
+update: ## regenerate the other golden files and docs/command.md; review the diff
+	go test ./internal/test/repo -count=1 -run '^TestAPI$$' -update
 	go test ./sqlbackend -count=1 -run '^TestGrantSQL$$' -update
 	go test ./pgbackend/internal/query -count=1 -run '^TestStatementsSQL$$' -update
 	go test ./internal/command -count=1 -run '^TestDocument$$' -update

@@ -1,7 +1,7 @@
 version: 2
 updates:
   # The nested modules build against the root in the working tree, so one pull request raises them all.
-  # If "make check" fails on it, run "go mod tidy" in the modules, and s3backend/tidy.sh.
+  # Run "make tidy" on its branch, because Dependabot leaves s3backend and modules.golden out of date.
   - package-ecosystem: gomod
     directories: [/, /bench, /containers, /examples/recipes, /internal/test/drivers, /lockerotel, /s3backend]
     schedule:

@@ -215,7 +215,7 @@ func TestModules(t *testing.T) {
 		}
 	}
 	goTool(t, user, "list", "-deps", "-test", ".") // adds what the imports need
-	golden(t, "internal/test/repo/testdata/modules.golden", goTool(t, user, "list", "-m", "-f", "{{if not .Main}}{{.Path}} {{.Version}}{{end}}", "all"))
+	golden(t, "internal/test/repo/testdata/modules.golden", "make tidy", goTool(t, user, "list", "-m", "-f", "{{if not .Main}}{{.Path}} {{.Version}}{{end}}", "all"))
 }
 
 // goTool runs the go command in a folder and returns what it prints.

@@ -5,7 +5,8 @@
 // while an application writes to the same servers. Then the primary is killed, goes silent as a dead
 // host does, or is maintained. Every holder must keep its lock, and the application must write again.
 //
-// All deployments run side by side, for about five minutes. A release runs them, and CI does not:
+// The deployments run side by side for about six minutes, and need an otherwise idle machine.
+// A release runs them, and CI does not:
 //
 //	go test ./internal/test/failover -count=1 -v -failovers
 package failover

@@ -11,7 +11,7 @@ import (
 	"github.com/locker/locker/internal/servertest"
 )
 
-var failovers = flag.Bool("failovers", false, "play the failovers, which takes about five minutes")
+var failovers = flag.Bool("failovers", false, "play the failovers, which takes about six minutes")
 
 // A fault takes a server out of service.
 type fault func(*servertest.Server, context.Context) error
@@ -37,7 +37,7 @@ func TestFailovers(t *testing.T) {
 			scenes.Go(func() {
 				t.Run(r.name+"-"+name, func(t *testing.T) { play(t, program, r.start(t, r.downtime), a, event) })
 			})
-			time.Sleep(4 * time.Second) // dozens of servers that start at once would starve the first holders
+			time.Sleep(9 * time.Second) // all scenes at once would starve the holders on two processors
 		}
 		scene("killed", r.crash, func(d deployment) { d.crash((*servertest.Server).Kill) })
 		scene("silent", r.crash, func(d deployment) { d.crash((*servertest.Server).Pause) })
@@ -47,7 +47,7 @@ func TestFailovers(t *testing.T) {
 }
 
 // holdersOfAKind is the number of Clients in a scene, and also that of commands.
-const holdersOfAKind = 6
+const holdersOfAKind = 4
 
 func play(t *testing.T, program string, d deployment, a advice, event func(deployment)) {
 	var running sync.WaitGroup

@@ -84,7 +84,8 @@ func (c commandLine) lookPath(name string) (string, error) {
 	case slices.Contains(c.operands, "--"):
 		advise("running %q, not the command after -- (put -- before it to confirm)%s", name, hint)
 	case misplaced >= 0:
-		advise("--%s goes to the job, not to locker; move it before %q, or put -- there to confirm", flagName(c.operands[misplaced]), name)
+		advise("--%s goes to the job, not to locker; if it is meant for locker, move it before %q, and otherwise put -- there",
+			flagName(c.operands[misplaced]), name)
 	}
 	return path, nil
 }

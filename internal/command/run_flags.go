@@ -31,7 +31,8 @@ environment variables:
 
 If renewals keep failing, COMMAND gets SIGTERM one --grace period before the
 lock expires, and SIGKILL when it expires. If the lock is revoked or
---max-hold is reached, it gets SIGTERM at once and SIGKILL after --grace.
+--max-hold is reached, it gets SIGTERM at once and SIGKILL after --grace,
+or when the lock would have expired if that is sooner.
 Then --on-lost runs, and locker exits with 76. On Linux these signals go to
 all of COMMAND's descendants, and elsewhere to its process group.
 

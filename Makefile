@@ -54,6 +54,9 @@ test-short: ## short tier: run the tests that need no server
 	CI=true go test -vet=off -short -parallel 4 ./...
 
 test: setup ## standard tier: also run those on single servers, with the race detector
+	@# The tests run one package at a time, but they and the command can be compiled on all processors.
+	go list -race -test -export -f '{{""}}' ./...
+	CGO_ENABLED=0 go build -o /dev/null ./cmd/locker
 	$(TEST) ./...
 
 test-all: test test-long test-modules torture test-containers test-mysql ## long tier: run everything

@@ -6,11 +6,13 @@ import (
 	"testing"
 	"time"
 
+	"github.com/locker/locker/internal/servertest"
 	"github.com/locker/locker/job"
 )
 
 // Every fifth turn fails with all its retries. Every other time, one more retry comes too late.
 func TestYearOfLateRetries(t *testing.T) {
+	servertest.Long(t)
 	berlin := zone(t, "Europe/Berlin")
 	job.SetHostZone(t, berlin)
 	for _, tc := range []struct {

@@ -31,6 +31,7 @@ func at(hour, minute int) func(time.Time) bool {
 // TestYearOfSchedules plays a year on three hosts with clock skew, start delays and kills. The jobs
 // are configured as in the manual's recipes.
 func TestYearOfSchedules(t *testing.T) {
+	servertest.Long(t)
 	berlin, newYork, midnight := zone(t, "Europe/Berlin"), zone(t, "America/New_York"), at(0, 0)
 	for seed, s := range []schedule{
 		{"hourly", func(c time.Time) bool { return c.Minute() == 0 }, 0, job.Job{Every: time.Hour, Location: berlin, Offset: -10 * time.Minute}},

@@ -70,6 +70,7 @@ func hang(_ http.ResponseWriter, r *http.Request) {
 }
 
 func TestLeavesFaultyServer(t *testing.T) {
+	servertest.Long(t)
 	t.Parallel()
 	faults := map[string]http.HandlerFunc{
 		"fails":      replyWith(http.StatusInternalServerError, ""),

@@ -109,6 +109,7 @@ func TestBreakStuckHolder(t *testing.T) {
 
 // A session listens only while it needs to, because it then slows every NOTIFY in the database.
 func TestListen(t *testing.T) {
+	servertest.Long(t)
 	t.Parallel()
 	for params, want := range map[string]bool{"": true, "&listen=always": true, "&listen=never": false} {
 		var listeners atomic.Int64

@@ -148,6 +148,7 @@ func TestServerIsStandby(t *testing.T) {
 
 // In a switchover the former primary stays up, but read-only. Clients leave it for the next host.
 func TestSwitchover(t *testing.T) {
+	servertest.Long(t)
 	t.Parallel()
 	for name, params := range map[string]string{"sequence": "", "transaction IDs": "&ddl=false"} {
 		t.Run(name, func(t *testing.T) {

@@ -157,6 +157,7 @@ func TestNoJumpBesideAnotherSession(t *testing.T) {
 
 // New sessions move the sequence while other clients issue tokens.
 func TestTokenOrderWhileClientsStart(t *testing.T) {
+	servertest.Long(t)
 	t.Parallel()
 	rawURL := shared(t)
 	var last atomic.Uint64

@@ -13,6 +13,7 @@ import (
 	"github.com/jackc/pgx/v5/stdlib"
 
 	"github.com/locker/locker"
+	"github.com/locker/locker/internal/servertest"
 	"github.com/locker/locker/pgbackend"
 )
 
@@ -101,6 +102,7 @@ func TestLockTxIsolation(t *testing.T) {
 }
 
 func TestLockTxOnStandby(t *testing.T) {
+	servertest.Long(t)
 	t.Parallel()
 	primary := start(t)
 	onStandby := direct(t, standbyOf(t, primary).URL)

@@ -10,6 +10,7 @@ import (
 	"testing"
 
 	"github.com/locker/locker"
+	"github.com/locker/locker/internal/servertest"
 )
 
 func TestBadURL(t *testing.T) {
@@ -84,6 +85,7 @@ func TestPGPORT(t *testing.T) {
 
 // An application's URL reaches the same locks, and cannot override the settings that they need.
 func TestApplicationURL(t *testing.T) {
+	servertest.Long(t)
 	t.Parallel()
 	holder := open(t, shared(t))
 	for _, params := range []string{

@@ -22,6 +22,7 @@ import (
 )
 
 func TestRequiredCommands(t *testing.T) {
+	servertest.Long(t)
 	t.Parallel()
 	for _, command := range []string{"EVAL", "EVALSHA", "TIME", "ZADD"} {
 		refuses(t, start(t, "--rename-command", command, "").URL, "locks need: "+command)
@@ -39,6 +40,7 @@ func restricted(t *testing.T, server *servertest.Server, rule string) string {
 }
 
 func TestOptionalCommands(t *testing.T) {
+	servertest.Long(t)
 	t.Parallel()
 	for _, command := range []string{"PUBLISH", "SUBSCRIBE", "INFO", "HELLO", "CONFIG", "CLIENT", "SCRIPT", "resetchannels"} {
 		var l *redisbackend.Backend

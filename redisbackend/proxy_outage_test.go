@@ -21,6 +21,7 @@ func (r proxyReply) Error() string { return string(r) }
 func (proxyReply) RedisError()     {}
 
 func TestWaitOutlastsRepliesOfProxies(t *testing.T) {
+	servertest.Long(t)
 	t.Parallel()
 	server := direct(t, start(t))
 	for reply, outage := range map[proxyReply]bool{

@@ -28,6 +28,7 @@ func (c posing) Write(p []byte) (int, error) {
 }
 
 func TestReviewOfClusters(t *testing.T) {
+	servertest.Long(t)
 	each(t, mysqlServers, func(t *testing.T, d database) {
 		var query atomic.Value
 		query.Store("")

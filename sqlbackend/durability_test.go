@@ -31,6 +31,7 @@ func (w *warnings) Handle(_ context.Context, r slog.Record) error {
 
 // The standby dies, statements fill the pool while they wait for it, and the operator lowers the setting.
 func TestFollowsLoweredSynchronousCommit(t *testing.T) {
+	servertest.Long(t)
 	t.Parallel()
 	for name, pooled := range map[string]bool{"Direct": false, "Pooler": true} {
 		t.Run(name, func(t *testing.T) {

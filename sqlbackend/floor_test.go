@@ -7,11 +7,13 @@ import (
 	"testing"
 
 	"github.com/locker/locker"
+	"github.com/locker/locker/internal/servertest"
 	"github.com/locker/locker/sqlbackend"
 )
 
 // In each of these tables the floor has no row yet, and several replicas lock keys that nobody else wants.
 func TestFirstInsertsSurviveDeadlocks(t *testing.T) {
+	servertest.Long(t)
 	each(t, mysqlServers, func(t *testing.T, d database) {
 		t.Run("new", func(t *testing.T) { acquireFreeKeys(t, d.slowReplicas(t, "created", "")) })
 		t.Run("Schema", func(t *testing.T) {
@@ -30,6 +32,7 @@ func TestFirstInsertsSurviveDeadlocks(t *testing.T) {
 }
 
 func TestCreateFloorKeepsTheFloor(t *testing.T) {
+	servertest.Long(t)
 	each(t, mysqlServers, func(t *testing.T, d database) {
 		b := open(t, d.url, locker.Config{})
 		for _, floor := range []int{0, 42} { // the first round finds no row

@@ -18,6 +18,7 @@ import (
 )
 
 func TestSharedStatements(t *testing.T) {
+	servertest.Long(t)
 	t.Parallel()
 	for name, start := range mysqlServers {
 		t.Run(name, func(t *testing.T) {

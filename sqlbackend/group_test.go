@@ -15,6 +15,7 @@ import (
 )
 
 func TestGroups(t *testing.T) {
+	servertest.Long(t)
 	t.Parallel()
 	d := startPostgres(t, oddPostgres...)
 	t.Run("Results", d.testGroupResults)

@@ -16,6 +16,7 @@ import (
 	"github.com/jackc/pgx/v5/stdlib"
 
 	"github.com/locker/locker"
+	"github.com/locker/locker/internal/servertest"
 	"github.com/locker/locker/sqlbackend"
 )
 
@@ -85,6 +86,7 @@ func (p *demotablePool) backend(t *testing.T, wrap func(driver.Conn) driver.Conn
 }
 
 func TestPgxPoolAfterSwitchover(t *testing.T) {
+	servertest.Long(t)
 	t.Parallel()
 	d := startPostgres(t)
 	plain := func(c driver.Conn) driver.Conn { return c }

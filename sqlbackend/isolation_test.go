@@ -18,6 +18,7 @@ const loseUnlessReadCommitted = `CREATE FUNCTION lose() RETURNS trigger LANGUAGE
 	CREATE TRIGGER lose AFTER INSERT OR UPDATE ON locker_leases EXECUTE FUNCTION lose()`
 
 func TestStricterDefaultIsolation(t *testing.T) {
+	servertest.Long(t)
 	t.Parallel()
 	for _, level := range []string{"repeatable read", "serializable"} {
 		t.Run(level, func(t *testing.T) {

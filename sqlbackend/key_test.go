@@ -10,6 +10,7 @@ import (
 )
 
 func TestTableWithoutItsKey(t *testing.T) {
+	servertest.Long(t)
 	each(t, allServers, func(t *testing.T, d database) {
 		ctx := t.Context()
 		b := open(t, d.url, locker.Config{})

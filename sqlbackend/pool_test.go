@@ -203,6 +203,7 @@ func TestSecondHostTakesOver(t *testing.T) {
 
 // This is what a process finds after it was frozen.
 func TestFirstCallReplacesDeadConnections(t *testing.T) {
+	servertest.Long(t)
 	each(t, allServers, func(t *testing.T, d database) {
 		network := newNetwork(t)
 		network.LabelBy(func([]byte) string { return "old" })

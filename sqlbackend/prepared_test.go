@@ -31,6 +31,7 @@ func inSession(t *testing.T, b *sqlbackend.Backend, statement string) string {
 const countPrepared = "SELECT count(*) FROM pg_prepared_statements"
 
 func TestPreparedStatements(t *testing.T) {
+	servertest.Long(t)
 	t.Parallel()
 	d := startPostgres(t)
 

@@ -66,6 +66,7 @@ func awaitUnfinished(t *testing.T, call <-chan result, what string, reached func
 
 // MariaDB lets other sessions read a commit that still waits for a replica. The reply is lost meanwhile.
 func TestCommitThatNoReplicaHas(t *testing.T) {
+	servertest.Long(t)
 	t.Parallel()
 	d := startMariaDB(t, "--log-bin=bin", "--rpl-semi-sync-master-timeout=3600000")
 	for _, w := range replicatedWrites {

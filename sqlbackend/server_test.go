@@ -30,6 +30,7 @@ func TestMySQLSettings(t *testing.T) {
 }
 
 func TestStatementBasedReplication(t *testing.T) {
+	servertest.Long(t)
 	t.Parallel()
 	d := startMariaDB(t, "--log-bin=log", "--binlog-format=STATEMENT", "--server-id=1")
 	d.testDemotedPrimary(t)

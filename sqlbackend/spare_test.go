@@ -91,6 +91,7 @@ func awaitSpare(t *testing.T, b *sqlbackend.Backend) {
 }
 
 func TestLastConnectionOutlivesItsTimers(t *testing.T) {
+	servertest.Long(t)
 	each(t, allServers, func(t *testing.T, d database) {
 		b, name := openByName(t, d)
 		sessionID := "SELECT CONNECTION_ID()"
@@ -127,6 +128,7 @@ func TestLastConnectionOutlivesItsTimers(t *testing.T) {
 }
 
 func TestIdleClientDoesNotReturnToAFormerServer(t *testing.T) {
+	servertest.Long(t)
 	t.Parallel()
 	for kind, start := range allServers {
 		t.Run(kind, func(t *testing.T) {

@@ -5,6 +5,8 @@ import (
 	"strings"
 	"sync"
 	"testing"
+
+	"github.com/locker/locker/internal/servertest"
 )
 
 func TestCorrectStore(t *testing.T) {
@@ -13,6 +15,7 @@ func TestCorrectStore(t *testing.T) {
 }
 
 func TestCorrectStoreWithCoarseClock(t *testing.T) {
+	servertest.Long(t)
 	t.Parallel()
 	Run(t, newHarness(t, coarseButCorrect))
 }
@@ -47,6 +50,7 @@ var bugs = map[string][]string{
 }
 
 func TestPlantedBugs(t *testing.T) {
+	servertest.Long(t)
 	t.Parallel()
 	var runs sync.WaitGroup // most of them wait, so they need not be limited by -parallel
 	for _, c := range checks {

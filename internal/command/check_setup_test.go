@@ -41,6 +41,7 @@ func (d newDatabase) followAdvice(t *testing.T, url string, code int, says strin
 }
 
 func TestAdviceOnANewPostgreSQLDatabase(t *testing.T) {
+	servertest.Long(t)
 	t.Parallel()
 	server := servertest.Postgres(t, servertest.PostgresOptions{Private: true})
 	d := openNewDatabase(t, "pgx", server.URL, "CREATE ROLE app LOGIN")
@@ -60,6 +61,7 @@ func TestAdviceOnANewPostgreSQLDatabase(t *testing.T) {
 }
 
 func TestAdviceOnANewMariaDBDatabase(t *testing.T) {
+	servertest.Long(t)
 	t.Parallel()
 	server := servertest.MariaDB(t, servertest.MariaDBOptions{})
 	d := openNewDatabase(t, "mysql", "root@tcp("+server.Addr+")/test?multiStatements=true",

@@ -14,6 +14,7 @@ import (
 
 // The command has no terminal here, as under cron.
 func TestWarnsOfPublishedTables(t *testing.T) {
+	servertest.Long(t)
 	t.Parallel()
 	server := servertest.Postgres(t, servertest.PostgresOptions{Private: true})
 	db, err := sql.Open("pgx", server.URL)

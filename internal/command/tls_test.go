@@ -15,6 +15,7 @@ import (
 // Anyone can get a certificate from the system's authorities, so it must name the host. This test runs
 // the command because a process reads those authorities only once.
 func TestPostgresRefusesAnotherHostsCertificate(t *testing.T) {
+	servertest.Long(t)
 	t.Parallel()
 	const named, other = "127.0.0.1", "127.0.0.2" // the certificate has only the first
 	server := servertest.Postgres(t, servertest.PostgresOptions{

@@ -75,6 +75,7 @@ func checkRemote(t *testing.T, h func() Harness, check string, want Outcome, tex
 }
 
 func TestRemoteBugsAreCaught(t *testing.T) {
+	servertest.Long(t)
 	for _, margin := range margins {
 		for _, p := range plantedRemoteBugs {
 			t.Run(fmt.Sprintf("%v/%s/%s", margin, p.method, p.bug), func(t *testing.T) {

@@ -57,6 +57,7 @@ func queueHarness(t *testing.T, bug queueBug) Harness {
 }
 
 func TestPlantedQueueBugsAreCaught(t *testing.T) {
+	servertest.Long(t)
 	for _, planted := range plantedQueueBugs {
 		t.Run(string(planted.bug)+"/"+planted.check, func(t *testing.T) {
 			onFakeClock(t, func(t *testing.T) {

@@ -52,6 +52,7 @@ func runOnVault(t *testing.T, v *vault, check string, change func(*suite)) (r Re
 }
 
 func TestVaultBugsAreCaught(t *testing.T) {
+	servertest.Long(t)
 	for _, p := range plantedVaultBugs {
 		t.Run(p.check+"/"+string(p.bug), func(t *testing.T) {
 			v := &vault{bug: p.bug, retention: 3 * time.Second}

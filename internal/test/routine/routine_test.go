@@ -17,12 +17,11 @@ import (
 type backend struct {
 	name  string
 	start func(t *testing.T, useTLS bool) *deployment
-	quick bool // it also runs in the standard tier
 	noTLS bool
 }
 
 var backends = []backend{
-	{name: "redis", start: startRedis, quick: true},
+	{name: "redis", start: startRedis},
 	{name: "sentinel", start: startSentinel},
 	{name: "cluster", start: startCluster},
 	{name: "redlock", start: startRedlock},
@@ -89,12 +88,10 @@ type subject struct {
 }
 
 func TestRoutineEvents(t *testing.T) {
+	servertest.Long(t)
 	logging.Disable() // go-redis reports every failed connection
 	for _, b := range backends {
 		t.Run(b.name, func(t *testing.T) {
-			if !b.quick {
-				servertest.Long(t)
-			}
 			t.Parallel()
 			// The cases mostly wait, so they run at once and not as parallel tests, which are few.
 			var both sync.WaitGroup

@@ -115,6 +115,7 @@ var uses = map[string]func(context.Context, *Pool) (string, error){
 }
 
 func TestIdlePoolDoesNotReturnToAFormerServer(t *testing.T) {
+	servertest.Long(t)
 	t.Parallel()
 	former, current := startDatabase(t), startDatabase(t)
 	for name, use := range uses {

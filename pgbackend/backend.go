@@ -134,7 +134,7 @@ func newBackend(config *pgx.ConnConfig, opts Options) (*Backend, error) {
 		rounds:   make(map[int64]*readersRound),
 	}
 	b.outages = &outage.Tracker{Gate: b.gate, Probe: b.probe}
-	dialer := &session.Dialer{Config: config.Copy(), Sequence: sequence}
+	dialer := &session.Dialer{Config: config.Copy(), Sequence: sequence, HostMemory: session.DefaultHostMemory}
 	if opts.BeforeConnect != nil {
 		dialer.BeforeConnect = opts.BeforeConnect.BeforeConnect
 	}

@@ -22,10 +22,10 @@
 // can call [New] or [NewFromPool] instead.
 //
 // By default, connect_timeout is 5 s, and with several hosts target_session_attrs is read-write.
-// The timeout applies to each host. After a silent one, later sessions start at the host that replied.
-// GSSAPI encryption is not supported. The parameters of pools and frameworks are ignored. Any other
-// parameter is sent to the server as a setting, but the backend overrides timeouts, isolation and
-// encoding on its own sessions.
+// The timeout applies to each host. For 30 s after passing a silent one, new sessions start at the host
+// that replied. GSSAPI encryption is not supported. The parameters of pools and frameworks are ignored.
+// Any other parameter is sent to the server as a setting, but the backend overrides timeouts, isolation
+// and encoding on its own sessions.
 //
 // # Why it is safe
 //

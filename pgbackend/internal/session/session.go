@@ -23,6 +23,10 @@ import (
 // SetupTimeout bounds each phase of opening a session.
 const SetupTimeout = 5 * time.Second
 
+// DefaultHostMemory is long enough for the calls that follow a slow connect. After that, a client must
+// try the hosts in their listed order again, or it could stay on another server than a new process does.
+const DefaultHostMemory = 30 * time.Second
+
 const (
 	// claimTries is how many of a pooler's sessions dial tries, because one can be unfit by chance.
 	claimTries = 3
@@ -60,13 +64,19 @@ type Dialer struct {
 	Config        *pgx.ConnConfig
 	BeforeConnect func(context.Context, *pgx.ConnConfig) error // may be nil
 	Sequence      query.Sequence
+	HostMemory    time.Duration // how long sessions start at a remembered host; see [DefaultHostMemory]
 
 	probed      atomic.Bool // the pooler has passed the probe
 	quarantined sync.WaitGroup
 
-	// first is the host that was reached after a silent one, or nil. Later sessions start there, because
-	// an acquire may not have the time to wait for the silent host again.
-	first atomic.Pointer[pgurl.Host]
+	first atomic.Pointer[rememberedHost] // may be nil
+}
+
+// rememberedHost is a host that was reached after a silent one. The next sessions start there, because
+// an acquire may not have the time to wait for the silent host again.
+type rememberedHost struct {
+	host    pgurl.Host
+	reached time.Time
 }
 
 // Dial opens and claims a session. It calls notify, which must not block, for each notification.
@@ -139,8 +149,8 @@ func (d *Dialer) connect(ctx context.Context, label string, notify func(string))
 	}
 	config.RuntimeParams["application_name"] = label
 	config.RuntimeParams["client_encoding"] = "UTF8"
-	if first := d.first.Load(); first != nil {
-		pgurl.TryFirst(&config.Config, *first)
+	if first := d.first.Load(); first != nil && time.Since(first.reached) < d.HostMemory {
+		pgurl.TryFirst(&config.Config, first.host)
 	}
 	began := time.Now()
 	conn, err := wire.Connect(ctx, &config.Config, notify)
@@ -148,7 +158,7 @@ func (d *Dialer) connect(ctx context.Context, label string, notify func(string))
 		return nil, err
 	}
 	if metSilentHost := time.Since(began) >= config.ConnectTimeout; metSilentHost {
-		d.first.Store(new(conn.Host))
+		d.first.Store(&rememberedHost{host: conn.Host, reached: time.Now()})
 	}
 	return conn, nil
 }

@@ -92,18 +92,18 @@ func (g *Guard) fenced(ctx context.Context, file string, token uint64, do func(p
 	}
 	defer fence.Close() // releases the flock
 	newest, err := readToken(fence)
-	switch {
-	case err != nil:
+	if err != nil {
 		return fail(err)
-	case newest > token:
-		return fmt.Errorf("%w: %q was read or written with token %d, which is greater than %d", locker.ErrStaleToken, file, newest, token)
-	case newest < token:
-		// Record the token first. After a crash here, the old content stays and old writers fail.
-		if _, err := fence.WriteAt(fmt.Appendf(nil, "%016d\n", token), 0); err != nil {
-			return fail(err)
-		}
 	}
-	// An equal token is synced too, because the call that wrote it may have ended before its sync.
+	if newest > token {
+		return fmt.Errorf("%w: %q was read or written with token %d, which is greater than %d", locker.ErrStaleToken, file, newest, token)
+	}
+	// Record the token first. After a crash here, the old content stays and old writers fail.
+	// An equal token is recorded too, because the call that wrote it may not have synced it. After a
+	// failed sync, Linux can report success for the same pages without storing them.
+	if _, err := fence.WriteAt(fmt.Appendf(nil, "%016d\n", token), 0); err != nil {
+		return fail(err)
+	}
 	if err := errors.Join(fsync(fence), syncDir(filepath.Dir(fence.Name()))); err != nil {
 		return fail(err)
 	}

@@ -7,9 +7,11 @@ import (
 	"os"
 	"path/filepath"
 	"testing"
+	"time"
 )
 
-// The second Read finds the token that the first has written, as it would after a killed process.
+// The second call finds the token that the first has written, as it would after a killed process.
+// Linux can mark the pages of a failed sync as clean, so that call must write them again.
 func TestGuardSyncsTheTokenBeforeItsUse(t *testing.T) {
 	t.Cleanup(func() { fsync = (*os.File).Sync })
 	errDisk := errors.New("the disk has failed")
@@ -21,10 +23,20 @@ func TestGuardSyncsTheTokenBeforeItsUse(t *testing.T) {
 			}
 			return nil
 		}
+		guard := NewGuard(dir)
 		for _, call := range []string{"first", "second"} {
-			if _, err := NewGuard(dir).Read(t.Context(), "report", 1); !errors.Is(err, errDisk) {
+			if _, err := guard.Read(t.Context(), "report", 1); !errors.Is(err, errDisk) {
 				t.Errorf("the %s Read returned %v, although the %s was not synced", call, err, what)
 			}
+		}
+
+		fsync = (*os.File).Sync
+		token, longAgo := filepath.Join(dir, ".report.token"), time.Unix(1, 0)
+		if err := errors.Join(os.Chtimes(token, longAgo, longAgo), guard.Set(t.Context(), "report", nil, 1)); err != nil {
+			t.Fatal(err)
+		}
+		if info, err := os.Stat(token); err != nil || info.ModTime().Equal(longAgo) {
+			t.Errorf("the token was not written again after a failed sync of the %s (%v)", what, err)
 		}
 	}
 }

@@ -14,6 +14,9 @@ func explain(err error, table, create string) error {
 	if lacksDatabase(err, table) {
 		return adviseSetup(err, table, create)
 	}
+	if privilege, ok := lacksBuiltIn(err); ok {
+		return adviseStatements(err, "GRANT "+privilege+" TO "+userPlaceholder)
+	}
 	switch dberr.Classify(err) {
 	case sqlerr.MissingTable, sqlerr.Denied:
 		return adviseSetup(err, table, create)

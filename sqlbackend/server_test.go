@@ -1,7 +1,9 @@
 package sqlbackend_test
 
 import (
+	"context"
 	"errors"
+	"fmt"
 	"slices"
 	"strings"
 	"testing"
@@ -201,6 +203,30 @@ func TestPostgresSettings(t *testing.T) {
 		d.exec(t, "CREATE POLICY locker ON locker_leases TO app USING (true)")
 		acquire(t, b, "secured")
 	})
+}
+
+func TestRevokedBuiltInIsNamed(t *testing.T) {
+	t.Parallel()
+	d := startPostgres(t)
+	open(t, d.url, locker.Config{})
+	d.exec(t, "CREATE ROLE app LOGIN; GRANT ALL ON locker_leases TO app")
+	lock := func() error {
+		client, err := locker.Open(t.Context(), d.url+"&user=app")
+		if err != nil {
+			return err
+		}
+		defer client.Close()
+		return client.Do(t.Context(), "k", func(context.Context, *locker.Lock) error { return nil })
+	}
+	for _, object := range []string{"pg_settings", "FUNCTION pg_show_all_settings", "FUNCTION set_config"} {
+		d.exec(t, "REVOKE ALL ON "+object+" FROM PUBLIC")
+		_, advice, _ := strings.Cut(fmt.Sprint(lock()), "have an administrator run: ")
+		if !strings.HasPrefix(advice, "GRANT") {
+			t.Fatalf("without %s, the advice is %q", object, advice)
+		}
+		d.exec(t, strings.ReplaceAll(advice, "<user>", "app"))
+		check(t, lock())
+	}
 }
 
 // A former primary that was set to read-only would report old holders forever.

@@ -147,6 +147,34 @@ func TestTerminal(t *testing.T) {
 	}
 }
 
+// A script's background worker ignores Ctrl-C, and locker does not get it.
+func TestTrappedCtrlC(t *testing.T) {
+	t.Parallel()
+	for code, wantRunning := range map[int]bool{130: false, 1: true, 0: true} {
+		t.Run(strconv.Itoa(code), func(t *testing.T) {
+			t.Parallel()
+			worker := step{T: t, path: filepath.Join(t.TempDir(), "worker")}
+			script := fmt.Sprintf(`trap 'exit %d' INT; sh -c 'trap "" HUP; echo $$ >"$0"; exec sleep 60' "$0" & wait`, code)
+			x := atTerminal(t, lockFolder(t), program, "run", "--grace", "1s", "--", "sh", "-c", script, worker.path)
+			worker.pid = exists(t, worker.path)
+			defer worker.kill()
+			x.types("\x03")
+			if got := x.code(); got != code || worker.runs() != wantRunning {
+				t.Errorf("exit code %d, and the worker still runs = %t", got, worker.runs())
+			}
+		})
+	}
+}
+
+func TestCode130WithoutATerminal(t *testing.T) {
+	t.Parallel()
+	s, worker := startStep(t, lockFolder(t), `sh "$0" & until [ -s "$0.pid" ]; do sleep 0.01; done; exit 130`, "exit")
+	defer worker.kill()
+	if s.ends(130, ""); !worker.runs() {
+		t.Error("the worker was stopped, although nobody could have typed Ctrl-C")
+	}
+}
+
 // The terminal returns to the shell after Ctrl-Z and after the command exits.
 func TestJobControl(t *testing.T) {
 	t.Parallel()

@@ -53,16 +53,26 @@ func Run(cmd Command) (Exit, error) {
 		return Exit{}, err
 	}
 	status, err := j.supervise()
-	exit := Exit{HadTerminal: j.tty.take(), Interrupt: j.interrupt}
+	exit := Exit{Interrupt: j.interrupt}
+	if j.endedByCtrlC(status) {
+		exit.Interrupt = unix.SIGINT
+	}
 	if status.Signaled() {
 		exit.Signal = status.Signal()
-		if exit.Signal == unix.SIGINT { // the terminal sends it to the job alone
-			exit.Interrupt = unix.SIGINT
-		}
 	} else {
 		exit.Code = status.ExitStatus()
 	}
+	exit.HadTerminal = j.tty.take()
 	return exit, err
+}
+
+// endedByCtrlC judges by the leader's status, because the terminal sends SIGINT to the job alone.
+// By convention, a program that traps that signal exits with 130.
+func (j *job) endedByCtrlC(status unix.WaitStatus) bool {
+	if status.Signaled() {
+		return status.Signal() == unix.SIGINT
+	}
+	return j.tty.isLent() && status.ExitStatus() == 128+int(unix.SIGINT)
 }
 
 func (j *job) start() error {
@@ -265,8 +275,11 @@ func (j *job) leaderExited(status unix.WaitStatus) {
 	if status.Exited() && status.ExitStatus() == 0 {
 		had = 0 // it has outlived the signal, as under nohup
 	}
-	if status.Signaled() && slices.Contains([]syscall.Signal{unix.SIGHUP, unix.SIGINT, unix.SIGQUIT}, status.Signal()) {
-		had = cmp.Or(had, status.Signal()) // the terminal sends these to the whole group
+	// The terminal sends these signals to the whole group.
+	if j.endedByCtrlC(status) {
+		had = cmp.Or(had, unix.SIGINT)
+	} else if status.Signaled() && slices.Contains([]syscall.Signal{unix.SIGHUP, unix.SIGQUIT}, status.Signal()) {
+		had = cmp.Or(had, status.Signal())
 	}
 	switch {
 	case j.ending:

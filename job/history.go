@@ -154,14 +154,22 @@ func isFuture(period string, now time.Time, offset time.Duration) bool {
 // checkClock returns an error that matches ErrFuture if the newest period can only have begun
 // because a clock was wrong.
 func (s *state) checkClock(j Job, now time.Time) error {
-	for _, a := range []Attempt{s.Last, s.LastSuccess, s.LastFailure} {
-		if err := futureRun(now, a); err != nil && a.Period == s.NewestPeriod {
-			return err
-		}
+	if err := s.wrongClock(now); err != nil {
+		return err
 	}
 	if j.length() != "" && isFuture(s.NewestPeriod, now, j.Offset) {
 		return fmt.Errorf("%w: the period %s has begun, but this host's time is %s; %s",
 			ErrFuture, s.NewestPeriod, now.UTC().Format(time.RFC3339), futureRemedy)
+	}
+	return nil
+}
+
+// wrongClock returns an error that matches ErrFuture if a run of the newest period began well after now.
+func (s *state) wrongClock(now time.Time) error {
+	for _, a := range []Attempt{s.Last, s.LastSuccess, s.LastFailure} {
+		if err := futureRun(now, a); err != nil && a.Period == s.NewestPeriod {
+			return err
+		}
 	}
 	return nil
 }
@@ -198,11 +206,30 @@ func (s *state) blockedSchedule(now time.Time) error {
 		"to undo that, run the job once with Job.Force, or without --period and with --force before --", ErrFuture, s.NewestPeriod)
 }
 
+// isRepair reports whether a forced run of period is the remedy for what checkClock objects to. Any
+// other is a backfill or a rerun, and a job that works ahead must keep its successes through those.
+func (s *state) isRepair(period string, j Job, now time.Time) bool {
+	switch {
+	case s.NewestPeriod == "" || s.checkClock(j, now) == nil:
+		return false
+	case s.wrongClock(now) != nil, period == j.periodName(now):
+		return true
+	}
+	// A schedule that names its periods, as one for yesterday does, never calls for the current one.
+	return s.blockedSchedule(now) != nil && s.resumesSchedule(period)
+}
+
+// resumesSchedule reports whether period goes on from the last success before the newest period.
+func (p *periods) resumesSchedule(period string) bool {
+	earlier := slices.DeleteFunc(p.successes(), samePeriod(p.NewestPeriod))
+	if len(earlier) == 0 {
+		return false
+	}
+	return comparePeriods(period, earlier[len(earlier)-1]) >= 0 && comparePeriods(period, p.NewestPeriod) < 0
+}
+
 // forgetFuture removes the periods that checkClock objects to.
 func (s *state) forgetFuture(j Job, now time.Time) {
-	if s.NewestPeriod == "" || s.checkClock(j, now) == nil {
-		return
-	}
 	newest := s.NewestPeriod
 	future := func(period string) bool { return period == newest || isFuture(period, now, j.Offset) }
 	s.forget(future)

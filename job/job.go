@@ -21,7 +21,8 @@ var (
 	// successes, so a call for an older one gets this error too.
 	ErrSuperseded = errors.New("job: the period was skipped")
 	// ErrFuture means that the record has a run from the future, because this host's clock or another's
-	// is wrong. No earlier period can run until a call with [Job.Force] has repaired the record.
+	// is wrong, or because a period ahead has been run. Earlier periods then run only with [Job.Force].
+	// Forcing the current period repairs the record.
 	ErrFuture = errors.New("job: the record is from the future")
 
 	// ErrDone matches both [ErrSucceeded] and [ErrSuperseded].
@@ -74,7 +75,8 @@ type Job struct {
 	// to backfill a day, pass its noon and not its midnight.
 	At time.Time
 	// Force runs the work even if its period has succeeded or a newer one has begun, for example to
-	// backfill. Newer successes stay on record. The period counts as unfinished until this run succeeds.
+	// backfill. Newer successes stay on record, unless the run repairs it; see [ErrFuture]. The period
+	// counts as unfinished until this run succeeds.
 	//
 	// Finish the current period before you backfill another. The record has only one checkpoint, so a
 	// backfill that saves its own makes the unfinished period start over.

@@ -147,14 +147,17 @@ func TestChangedPeriod(t *testing.T) {
 }
 
 func TestRunFromTheFuture(t *testing.T) {
-	for name, work := range map[string]step{"succeeded": succeed, "failed": fail} {
+	for name, c := range map[string]struct {
+		work   step
+		remedy int // the day that is forced
+	}{"succeeded": {succeed, 0}, "failed": {fail, 0}, "repaired by a past day": {succeed, -3}} {
 		t.Run(name, func(t *testing.T) {
 			var future locker.Record
 			daily := job.Job{Key: key, Every: day, Work: succeed}
 			onSite(t, func(t *testing.T, s *site) {
 				s.do(daily, nil)
 				time.Sleep(365 * day)
-				_ = job.Job{Key: key, Every: day, Work: work}.Do(t.Context(), s.host.client)
+				_ = job.Job{Key: key, Every: day, Work: c.work}.Do(t.Context(), s.host.client)
 				future, _ = s.host.ReadRecord(t.Context(), key)
 			})
 			onSite(t, func(t *testing.T, s *site) {
@@ -167,9 +170,10 @@ func TestRunFromTheFuture(t *testing.T) {
 				equal(t, "status", errors.Is(err, job.ErrFuture), true)
 				contains(t, fmt.Sprint(err), "host 1 ran the job at 2000-12-31")
 
-				s.do(job.Job{Every: day, Force: true, Work: succeed}, nil)
+				remedy := forced(forDay(c.remedy, succeed))
+				s.do(remedy, nil)
 				equal(t, "status", s.status().Err, nil)
-				s.do(daily, job.ErrSucceeded)
+				s.do(forDay(c.remedy, fail), job.ErrSucceeded)
 				time.Sleep(day)
 				s.do(daily, nil)
 			})
@@ -182,6 +186,29 @@ func TestRunFromTheFuture(t *testing.T) {
 		time.Sleep(day)
 		s.do(job.Job{Every: day, Work: succeed}, nil)
 	})
+}
+
+func TestMistypedDateIsUndone(t *testing.T) {
+	for name, c := range map[string]struct{ schedule, mistyped, remedy int }{
+		"by a few days":             {0, 3, 0},
+		"by a year":                 {0, 365, 0},
+		"in a job that works ahead": {1, 365, 0},
+		"in a job for yesterday":    {-1, 365, -1},
+	} {
+		t.Run(name, func(t *testing.T) {
+			onSite(t, func(t *testing.T, s *site) {
+				s.do(forDay(c.schedule, succeed), nil)
+				s.do(forced(forDay(c.mistyped, succeed)), nil)
+				s.do(forced(forDay(-5, succeed)), nil)
+				time.Sleep(day)
+				s.do(forDay(c.schedule, fail), job.ErrFuture)
+				s.do(forced(forDay(c.remedy, succeed)), nil)
+				time.Sleep(day)
+				s.do(forDay(c.schedule, succeed), nil)
+				equal(t, "status", s.status().Err, nil)
+			})
+		})
+	}
 }
 
 func TestMonthsAndOffsets(t *testing.T) {

@@ -33,8 +33,10 @@ package job
 //     the next receiver starts higher than any change in flight. Checks:
 //     TestLateWriteNeverReplacesALaterCalls.
 //   - A period runs only if it is later than the last success, and no later one has begun. A backfill
-//     does not move the last success back. A record that cannot be decoded runs nothing. Checks:
-//     TestOncePerPeriod, TestBackfillKeepsALaterSuccess, TestBadJobsRunNothing.
+//     does not move the last success back, even if that is ahead of the clock. Only a forced run that
+//     repairs a wrong clock or a mistyped date does; see isRepair. A record that cannot be decoded runs
+//     nothing. Checks: TestOncePerPeriod, TestBackfillKeepsALaterSuccess,
+//     TestBackfillKeepsASuccessAhead, TestBadJobsRunNothing.
 //
 // Recovery precedes the work:
 //

@@ -129,7 +129,7 @@ func (s *state) begin(a Attempt, j Job) {
 	if a.Period == "" {
 		return
 	}
-	if j.Force {
+	if j.Force && s.isRepair(a.Period, j, a.Started) {
 		s.forgetFuture(j, a.Started)
 	}
 	s.noteGaps(a, j)

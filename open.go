@@ -164,7 +164,7 @@ func OpenLocker(ctx context.Context, rawURL string, cfg Config) (Locker, error) 
 		err = errors.New("the backend returned neither a Locker nor an error")
 	}
 	if err != nil {
-		err = markOutage(err)
+		err = markOutage(hideUser(err, u))
 		if _, wrapped := errors.AsType[*Error](err); wrapped {
 			return nil, err
 		}
@@ -174,4 +174,14 @@ func OpenLocker(ctx context.Context, rawURL string, cfg Config) (Locker, error) 
 		cfg.Logger.WarnContext(ctx, warning, "backend", u.Scheme)
 	}
 	return l, nil
+}
+
+// hideUser applies [lockurl.HideUser] inside a backend's Error too, because callers print its Err alone.
+func hideUser(err error, u *url.URL) error {
+	hidden := lockurl.HideUser(err, u)
+	outer, ok := err.(*Error) //nolint:errorlint // keeps *Error outermost
+	if !ok || outer.Err == nil || hidden.Error() == err.Error() {
+		return hidden
+	}
+	return &Error{Op: outer.Op, Key: outer.Key, Backend: outer.Backend, Err: hideUser(outer.Err, u)}
 }

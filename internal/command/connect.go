@@ -49,7 +49,7 @@ func parseTarget(raw string) (target, error) {
 		return target{}, &locker.Error{Op: "open", Err: err}
 	}
 	for _, warning := range warnings {
-		if warning == lockurl.StrayQuote { // a host without the quote takes other locks
+		if lockurl.IsUrgent(warning) {
 			warn("%s", warning)
 		} else {
 			advise("%s", warning)

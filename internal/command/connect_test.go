@@ -140,12 +140,38 @@ func TestSilentPostgresHostsAreSkipped(t *testing.T) {
 
 func TestStrayQuoteIsReportedInAScript(t *testing.T) {
 	t.Parallel()
-	for ending, want := range map[string]int{`"`: 1, "'": 1, "%22": 0} {
+	for ending, want := range map[string]int{`"`: 1, "'": 1, "”": 1, "%22": 0, `:"prod"`: 0} {
 		s := run(t, "/unused", "run", "--url", "file://"+lockFolder(t)+"/app"+ending, "--", "true")
 		s.ends(exitOK, "")
 		if strings.Count(s.output(), "\n") != want || strings.Count(s.output(), "stray quote") != want {
 			t.Errorf("a URL that ends in %s printed %q, want %d warnings", ending, s.output(), want)
 		}
+	}
+}
+
+func TestPastedParametersAreReported(t *testing.T) {
+	t.Parallel()
+	server := servertest.Redis(t, servertest.RedisOptions{})
+	for _, c := range []struct{ prefix, flag, want string }{
+		{"app:?db=1", "--verbose=false", "second ?"},
+		{"app:?db=1", "--verbose", "second ?"},
+		{"app:%3Fdb=1", "--verbose", ""},
+		{`"app:"`, "--verbose=false", ""},
+		{`"app:"`, "--verbose", "is in quotes"},
+	} {
+		s := run(t, "/unused", "run", c.flag, "--url", "redis://"+server.Addr+"?prefix="+c.prefix, "--key", t.Name(), "true")
+		s.ends(exitOK, c.want)
+		if got := strings.Count(s.output(), "warning: the URL"); got != min(len(c.want), 1) {
+			t.Errorf("%+v: printed %q", c, s.output())
+		}
+	}
+}
+
+func TestEncodedColonHidesThePasswordInAKey(t *testing.T) {
+	t.Parallel()
+	s := run(t, lockFolder(t), "show", "--verbose", "postgres://app%3Ahunter2@db1/app")
+	if s.ends(exitNo, "did you mean --url"); strings.Contains(s.output(), "hunter2") {
+		t.Errorf("printed the password: %s", s.output())
 	}
 }
 

@@ -43,7 +43,7 @@ func redactArgs(text string, args []string) string {
 
 var (
 	urlInText     = regexp.MustCompile(`[A-Za-z][\w+.-]*://\S+`)
-	userPassword  = regexp.MustCompile(`(://[^/?#:]*:)[^/?#]+(@)`)
+	userPassword  = regexp.MustCompile(`(://[^/?#:]*:|://[^/?#:]*?%3[Aa])[^/?#]+(@)`)
 	queryPassword = regexp.MustCompile(`(?i)([?&](?:\w*password|passwd|pwd)=)[^&]+()`)
 )
 

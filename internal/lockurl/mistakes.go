@@ -99,24 +99,42 @@ func (b backend) checkSlashes(u *url.URL) error {
 	return nil
 }
 
-// StrayQuote is the warning that risks two holders: the backend accepts the URL, but its locks do not
-// exclude those of the URL that was meant.
-const StrayQuote = "the URL ends in a stray quote, so it names other locks than the URL without it: " +
-	"remove it in all processes at once, or keep it as %22 or %27"
+// These warnings are about a URL that the backend accepts, but that may name other locks than were meant.
+const (
+	strayQuote = "the URL ends in a stray quote, so it names other locks than the URL without it: " +
+		"remove it in all processes at once, or percent-encode it to keep it"
+	secondQuestionMark = "the URL has a second ?, so the parameter after it is only part of a value, " +
+		"which can name other locks or leave TLS off: write & in all processes at once, or keep the ? as %3F"
+	quotedName = "the URL's prefix, directory or sequence is in quotes, which are used as part of the name: " +
+		"remove them in all processes at once, or percent-encode them to keep them"
+)
 
-// endsInStrayQuote reports whether text, which was parsed as u, ends in a quote that has no partner and
-// becomes part of the prefix or directory.
-func (b backend) endsInStrayQuote(text string, u *url.URL) bool {
-	name := b.namespace(u)
-	return slices.ContainsFunc([]string{`"`, "'"}, func(quote string) bool {
-		before, endsInQuote := strings.CutSuffix(name, quote)
-		opened := strings.HasPrefix(before, quote) || strings.Contains(before, "/"+quote)
-		return endsInQuote && !opened && strings.HasSuffix(text, quote)
-	})
+// IsUrgent reports whether a warning from [Parse] is worth printing even where cron would mail it.
+// Its mistake risks two holders, and is almost never intended.
+func IsUrgent(warning string) bool { return warning == strayQuote || warning == secondQuestionMark }
+
+var (
+	swallowedParameter = regexp.MustCompile(`\?[A-Za-z_][\w.-]*=`)
+	passwordParameter  = regexp.MustCompile(`(?i)password|passwd|pwd`)
+)
+
+// hasSecondQuestionMark reports whether a value other than a password contains an unescaped "?name=".
+// Unlike the other checks it applies to any backend, because every URL separates its parameters with &.
+func hasSecondQuestionMark(text string) bool {
+	text, _, _ = strings.Cut(text, "#")
+	_, query, _ := strings.Cut(text, "?")
+	for param := range strings.SplitSeq(query, "&") {
+		name, value, _ := strings.Cut(param, "=")
+		if swallowedParameter.MatchString(value) && !passwordParameter.MatchString(name) {
+			return true
+		}
+	}
+	return false
 }
 
-// warnings lists what is probably a mistake in text, which was parsed as u, but may be intended.
-func (b backend) warnings(text string, u *url.URL) (list []string) {
+// warnings lists what is probably a mistake in raw, but may be intended. Raw was cleaned to text, which
+// was parsed as u.
+func (b backend) warnings(raw, text string, u *url.URL) (list []string) {
 	if b.port != "" && !namesServer(u) {
 		list = append(list, `the URL has no host after "`+u.Scheme+`://", so the default server is used`)
 	}
@@ -124,10 +142,13 @@ func (b backend) warnings(text string, u *url.URL) (list []string) {
 		list = append(list, "ignored the end of the URL from #: write # in a value as %23")
 	}
 	if b.endsInStrayQuote(text, u) {
-		return append(list, StrayQuote)
+		return append(list, strayQuote)
 	}
-	if strings.ContainsAny(u.Path, `"$`) || strings.HasSuffix(u.Path, "'") ||
-		b.network && (strings.ContainsAny(u.Path, ",;&") || strings.Contains(u.Path, "://")) {
+	if b.hasQuotedName(raw, u) {
+		return append(list, quotedName)
+	}
+	hasSeparator := b.network && (strings.ContainsAny(u.Path, ",;&") || strings.Contains(u.Path, "://"))
+	if hasSuspectQuote(u.Path) || hasSeparator || strings.Contains(u.Path, "$") {
 		list = append(list, "the URL's path contains a quote, a separator or a $, which is used as part of the name")
 	}
 	return list

@@ -67,7 +67,10 @@ func Parse(raw string, registered []string, foreign ...string) (u *url.URL, warn
 		}
 	}
 	if builtin {
-		warnings = append(warnings, b.warnings(text, u)...)
+		warnings = append(warnings, b.warnings(raw, text, u)...)
+	}
+	if hasSecondQuestionMark(text) {
+		warnings = append(warnings, secondQuestionMark)
 	}
 	return u, warnings, nil
 }

@@ -109,7 +109,7 @@ func explainNoScheme(text string) error {
 	switch {
 	case text == "":
 		return errors.New("the URL is empty: " + hint)
-	case strings.IndexAny(text, "\"'`“‘") == 0:
+	case strings.IndexAny(straighten(text), "\"'`") == 0:
 		return errors.New("the URL starts with a stray quote: remove it")
 	case mysqlDSN.MatchString(text):
 		return errMySQLDSN

@@ -15,6 +15,9 @@ var errEscape = errors.New("the URL has an invalid escape: write % as %25")
 // localPath matches the three forms of a file URL's path, unless it could contain user:password@.
 var localPath = regexp.MustCompile(`^(?://localhost|//)?/[^/:][^:]*$`)
 
+// variableInUser matches ${NAME} or {{ name }} before the host. A brace is never valid there.
+var variableInUser = regexp.MustCompile(`^[^/?#]*(?:\$\{\w[^}]*\}|\{\{[^}]+\}\}).*@`)
+
 // parseSyntax is [url.Parse] with host lists, and with errors that do not quote the URL.
 func parseSyntax(scheme, rest string) (*url.URL, error) {
 	if scheme == "file" && localPath.MatchString(rest) {
@@ -26,6 +29,9 @@ func parseSyntax(scheme, rest string) (*url.URL, error) {
 			return nil, missingSlashes(scheme)
 		}
 		return parseStandard(scheme + ":" + rest)
+	}
+	if variableInUser.MatchString(authority) {
+		return nil, errors.New("the URL's user or password contains an unexpanded variable")
 	}
 	var tail string
 	if end := strings.IndexAny(authority, "/?#"); end >= 0 {
@@ -91,7 +97,7 @@ func explainHost(host string) error {
 		return errors.New("the URL has an empty host name: remove the extra comma")
 	case strings.ContainsFunc(host, unicode.IsSpace):
 		return errors.New("the URL's host contains a space or a line break")
-	case strings.ContainsAny(host, `"'`):
+	case strings.ContainsAny(straighten(host), `"'`):
 		return errors.New("the URL's host contains a quote")
 	case strings.ContainsAny(host, "${"):
 		return errors.New("the URL's host contains an unexpanded variable")

@@ -1,0 +1,103 @@
+package lockurl_test
+
+import (
+	"slices"
+	"strings"
+	"testing"
+
+	"github.com/locker/locker/internal/lockurl"
+)
+
+var everyScheme = strings.Fields(`redis rediss valkey valkeys redis+sentinel rediss+sentinel redis+cluster
+	rediss+cluster redlock redlocks redis+unix etcd etcds postgres postgresql postgres+table postgresql+table
+	mysql mariadb kubernetes s3 file mem other`)
+
+// wantWarning checks that raw is accepted with one warning that contains want, or none if want is empty.
+func wantWarning(t *testing.T, raw, want string) {
+	t.Helper()
+	_, warnings, err := lockurl.Parse(raw, everyScheme)
+	matches := len(warnings) == 1 && want != "" && strings.Contains(warnings[0], want)
+	silent := len(warnings) == 0 && want == ""
+	if err != nil || !matches && !silent {
+		t.Errorf("Parse(%q) returned %q and %v, want the warning %q", raw, warnings, err, want)
+	}
+}
+
+func TestSecondQuestionMark(t *testing.T) {
+	for query, want := range map[string]string{
+		"?schema=public?table=locks.leases":   "second ?",
+		"?a=1&charset=utf8?ssl-mode=REQUIRED": "second ?",
+		"?prefix=?db=1":                       "second ?",
+		"?a=1?b=2&c=3?d=4":                    "second ?",
+		"?schema=public&table=locks.leases":   "",
+		"?prefix=a%3Fb=c":                     "",
+		"?prefix=why?&db=1":                   "",
+		"?prefix=a?b":                         "",
+		"?options=-c%20work_mem=8MB":          "",
+		"?password=a?b=c":                     "",
+		"?sslpassword=a?b=c":                  "",
+		"?sentinel_password=a?b=c":            "",
+		"?PWD=a?b=c":                          "",
+	} {
+		for _, scheme := range everyScheme {
+			raw := scheme + "://u:a%3Fb=c@h/0" + query
+			wantWarning(t, raw, want)
+			if u, _, err := lockurl.Parse(raw, everyScheme); err != nil || u.String() != raw {
+				t.Errorf("Parse(%q) = %v, %v; want the same URL", raw, u, err)
+			}
+		}
+	}
+	wantWarning(t, "postgres://%2Frun/db?schema=public?table=a", "second ?")
+	wantWarning(t, "postgres://%2Frun/db?schema=public%3Ftable=a", "")
+	wantWarning(t, "redis://h?db=1#a?b=c", "%23")
+}
+
+func TestQuotesInANamespace(t *testing.T) {
+	prefixes := []string{"redis://h?prefix=", "redlock://a,b,c?db=1&prefix=", "redis+unix:///s?prefix=", "postgres://h/db?prefix="}
+	paths := []string{"etcd://h/", "s3://bucket/", "file:///"}
+	for name, want := range map[string]string{
+		"app:”":        "stray quote",
+		"app:“":        "stray quote",
+		"app:’":        "stray quote",
+		"app:»":        "stray quote",
+		`app:"prod""`:  "stray quote",
+		"bob’s’":       "stray quote",
+		`"app:"`:       "is in quotes",
+		"'app:'":       "is in quotes",
+		"“app:”":       "is in quotes",
+		"„app:“":       "is in quotes",
+		"'bob's'":      "is in quotes",
+		"app:“prod”":   "",
+		"«app»:«prod»": "",
+		"bob’s":        "",
+		"bob's":        "",
+	} {
+		for _, start := range slices.Concat(prefixes, paths) {
+			wantWarning(t, start+name, want)
+		}
+	}
+	for _, name := range []string{`app:"prod"`, `app"prod"`, "app:'prod'", "%22app%22", "%27app%27", "app%E2%80%9D"} {
+		for _, start := range prefixes {
+			wantWarning(t, start+name, "")
+		}
+	}
+	wantWarning(t, `etcd://h/app:"prod"`, "path contains a quote")
+	wantWarning(t, "etcd://h/app”?dial_timeout=5", "path contains a quote")
+	wantWarning(t, `redis://h?prefix="app:"&db=1`, "is in quotes")
+	wantWarning(t, `host=h prefix="app:"`, "is in quotes")
+	wantWarning(t, `postgres://h/db?sequence="tokens"`, "is in quotes")
+}
+
+func TestQuotesThatBelongToAValue(t *testing.T) {
+	for _, raw := range []string{
+		`"redis://h?prefix=app:"`,
+		"host=h prefix='app:'",
+		`redis://h?password="a"`,
+		"redis://h?password=a”",
+		`postgres://h/db?search_path="Shop"`,
+		"mysql://h/db?time_zone='%2B00:00'&sql_mode='TRADITIONAL'",
+		`mysql://h/db?ssl={"rejectUnauthorized":true}`,
+	} {
+		wantWarning(t, raw, "")
+	}
+}

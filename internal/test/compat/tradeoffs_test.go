@@ -49,10 +49,18 @@ type tradeoff struct {
 //     command still ends 10 s after that wait at the latest.
 //   - If advisory locks have passed a silent host, and later the next host is silent instead, a new session waits
 //     for that one's timeout once. In d595ac4, every session waited for the first.
+//   - Advisory locks remember the host after a silent one for 30 s, and not for good as in ca08d97. A later session
+//     waits for the silent host again, as in pgx, and a call without a wait can fail meanwhile. Otherwise a quiet
+//     client would miss a failback, and could stay on another server than new processes.
 //   - A job's first write after a ticket was attached takes one more round trip than in d595ac4, and skips ahead in
 //     the sequence numbers. If it is delayed until a release has taken over the ticket, it can undo that one's
 //     success. Without the skip, a sender's delayed write could undo the success of any receiver.
-//   - A file guard's Read syncs an unchanged token too, because the call that wrote it may have ended first.
+//   - A file guard's Read and Set write and sync an unchanged token too, because the call that wrote it may have
+//     ended before its sync, or that sync may have failed.
+//   - A backfill seldom repairs a mistyped date, as it did in ca08d97. The record looks like that of a job that works
+//     ahead, whose success must stay. Forcing the current period still repairs it.
+//   - At a terminal, a job that exits with 130 for another reason than Ctrl-C has its background processes stopped
+//     or waited for, unlike in ca08d97. Only the job gets the terminal's signal, so the code is the only evidence.
 //   - A job's grace period after a revocation ends at the lock's deadline, because "break --safe" keeps the key
 //     no longer.
 var tradeoffs = []tradeoff{

@@ -50,7 +50,7 @@ type tradeoff struct {
 //   - If advisory locks have passed a silent host, and later the next host is silent instead, a new session waits
 //     for that one's timeout once. In d595ac4, every session waited for the first.
 //   - Advisory locks remember the host after a silent one for 30 s, and not for good as in ca08d97. A later session
-//     waits for the silent host again, as in pgx, and a call without a wait can fail meanwhile. Otherwise a quiet
+//     waits for the silent host again, as in pgx, and a call with a short deadline fails meanwhile. Otherwise a quiet
 //     client would miss a failback, and could stay on another server than new processes.
 //   - A job's first write after a ticket was attached takes one more round trip than in d595ac4, and skips ahead in
 //     the sequence numbers. If it is delayed until a release has taken over the ticket, it can undo that one's

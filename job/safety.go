@@ -7,14 +7,15 @@ package job
 // described here. Fewer than takeoverGap writes in a row go without a reply.
 //
 // A success is recorded once the store has confirmed it. Other work can run again, even if a call has
-// read its success meanwhile, and so can a period after Force or Delete. The table
+// read its success meanwhile, and so can a period after Force or Delete. Delete has no token, so if its
+// request is delayed beyond its lock, it erases a later holder's success too. The table
 // internal/test/safety/job.txt removes each condition.
 //
-// A former holder cannot change the record:
+// A former holder's run cannot change the record:
 //
-//   - A call needs an exclusive lock. It reads the record by claiming it, and writes only with its own
-//     token, which the store refuses after a later claim. Checks: TestReaderCannotRunAJob,
-//     TestStaleRunChangesNothing.
+//   - A call needs an exclusive lock on the job's key. It reads the record by claiming it, and writes
+//     only with its own token, which the store refuses after a later claim. Checks:
+//     TestReaderCannotRunAJob, TestDoLockedRefusesAnotherKeysLock, TestStaleRunChangesNothing.
 //   - A run that claims again, to learn which checkpoint was stored, gives up if the record has been
 //     deleted. Checks: TestStaleRunDoesNotRestoreADeletedRecord.
 //   - A ticket's receiver has the sender's token, so it skips far ahead in the sequence numbers. So

@@ -2,9 +2,9 @@ package command
 
 // # Why it is safe
 //
-// It assumes the Client's argument in the root's safety.go, and a server that keeps the key until the
-// lock's deadline. Locker must get to run, and SIGKILL must take effect, within the margin after that
-// deadline. The job's processes must be ones that locker can find and signal;
+// It assumes the Client's argument in the root's safety.go, and a server that keeps the key through the
+// margin after the lock's deadline. Locker must get to run, and SIGKILL must take effect, within that
+// margin. The job's processes must be ones that locker can find and signal;
 // docs/internals/supervision.md lists the others.
 //
 // Then a job that must stop has ended before its key can pass on. There are two exceptions, in which
@@ -27,11 +27,13 @@ package command
 //     processes. Checks: TestKillIsNeverPostponed, TestKillDoesNotWaitForAScan.
 //   - The locks are released only after Run has returned. After a signal or a loss, Run returns only
 //     when no process is left. On Linux it adopts orphans, so that it finds those that have left the
-//     group. Elsewhere it awaits the group. Checks: TestStepCleansUpUnderTheLock,
-//     TestNothingOutlivesAnEndedJob, TestGroupIsAwaitedWithoutProc.
-//   - Ctrl-Z stops the whole job before it stops locker. Afterwards the job continues only if its locks
-//     are valid, or for what is left of a grace period. Checks: TestStepIsSuspended,
-//     TestOnlyAValidJobIsResumed.
+//     group. Elsewhere it awaits the group. A leader that exits with 0 after SIGHUP or SIGINT has
+//     outlived the signal, as under nohup, and its processes run on. So do those of one that traps the
+//     terminal's Ctrl-C, unless it exits with 130. Checks: TestStepCleansUpUnderTheLock,
+//     TestNothingOutlivesAnEndedJob, TestGroupIsAwaitedWithoutProc, TestTrappedCtrlC.
+//   - Ctrl-Z stops the whole job before it stops locker, and scans until it finds no new process.
+//     Afterwards the job continues only if its locks are valid, or for what is left of a grace period.
+//     Checks: TestStepIsSuspended, TestSweepRepeats, TestOnlyAValidJobIsResumed.
 //   - If locker dies, the watchdog kills the job's group and every process with its mark. On Linux the
-//     kernel kills the leader, also before the watchdog has started. Checks:
-//     TestStepAfterLockerIsKilled, TestKilledYoung.
+//     kernel kills the leader, also before the watchdog has started, unless the leader has changed its
+//     user: that clears the parent-death signal. Checks: TestStepAfterLockerIsKilled, TestKilledYoung.

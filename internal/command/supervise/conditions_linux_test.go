@@ -6,6 +6,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"slices"
 	"strconv"
 	"strings"
 	"syscall"
@@ -67,6 +68,37 @@ func TestKillIsNeverPostponed(t *testing.T) {
 	if left := time.Until(j.killAt); left > time.Minute {
 		t.Errorf("the job has %v left, want at most a minute", left)
 	}
+}
+
+// The step counts as a stranger during the first scan, which so misses it like one that is being forked.
+func TestSweepRepeats(t *testing.T) {
+	startInOwnGroup := func() process {
+		cmd := exec.CommandContext(t.Context(), "sleep", "100")
+		cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
+		servertest.Must(t, cmd.Start())
+		t.Cleanup(func() { _ = cmd.Wait() }) // reports the kill
+		p, _ := readProcess(cmd.Process.Pid)
+		return p
+	}
+	leader, step := startInOwnGroup(), startInOwnGroup()
+	job := tree{leader: leader.pid, strangers: []processID{step.processID}}
+	scans := 0
+	defer func(original func() bool) { canListProcesses = original }(canListProcesses)
+	canListProcesses = func() bool { // each scan begins with this call
+		if scans++; scans > 1 {
+			job.strangers = nil
+		}
+		return true
+	}
+
+	job.freeze()
+	if !slices.Contains(job.frozen, step.processID) {
+		t.Fatal("the sweep did not stop the process that the first scan has missed")
+	}
+	servertest.Eventually(t, "the step has stopped", func() bool {
+		p, _ := readProcess(step.pid)
+		return p.state == stateStopped
+	})
 }
 
 // The test runs in a session of its own, where suspend does not stop the calling process.

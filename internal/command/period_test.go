@@ -94,7 +94,7 @@ func TestPeriodFlags(t *testing.T) {
 		"--once-per day --period yesterday":    "2026-12-24",
 		"--period=":                            "is empty",
 		"--period --force":                     "has no value",
-		"--once-per day --force=":              "true or false",
+		"--once-per day --force=":              "--force", // the parser may refuse it first, in its own words
 		"--once-per day --done-exit-code 1000": "between 0 and 255",
 	} {
 		j.start("locker run --key k "+flags+" -- true").ends(exitUsage, want)

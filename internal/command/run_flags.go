@@ -54,7 +54,8 @@ COMMAND and --recover can then call "locker checkpoint", and also get these
 variables, which are empty if unknown:
 
   LOCKER_RUN                the name of this run
-  LOCKER_PERIOD             --period, or the period's start in RFC 3339
+  LOCKER_PERIOD             --period, or the period's start in RFC 3339,
+                            without --period-offset
   LOCKER_RESUME             the checkpoint of this period's unfinished run
   LOCKER_LAST_PERIOD        the last period that succeeded
   LOCKER_PREVIOUS_RUN       the name of the last run that started COMMAND

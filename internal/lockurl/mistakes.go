@@ -101,17 +101,17 @@ func (b backend) checkSlashes(u *url.URL) error {
 
 // These warnings are about a URL that the backend accepts, but that may name other locks than were meant.
 const (
-	strayQuote = "the URL ends in a stray quote, so it names other locks than the URL without it: " +
+	StrayQuote = "the URL ends in a stray quote, so it names other locks than the URL without it: " +
 		"remove it in all processes at once, or percent-encode it to keep it"
-	secondQuestionMark = "the URL has a second ?, so the parameter after it is only part of a value, " +
+	SecondQuestionMark = "the URL has a second ?, so the parameter after it is only part of a value, " +
 		"which can name other locks or leave TLS off: write & in all processes at once, or keep the ? as %3F"
-	quotedName = "the URL's prefix, directory or sequence is in quotes, which are used as part of the name: " +
+	QuotedName = "the URL's prefix, directory or sequence is in quotes, which are used as part of the name: " +
 		"remove them in all processes at once, or percent-encode them to keep them"
 )
 
 // IsUrgent reports whether a warning from [Parse] is worth printing even where cron would mail it.
 // Its mistake risks two holders, and is almost never intended.
-func IsUrgent(warning string) bool { return warning == strayQuote || warning == secondQuestionMark }
+func IsUrgent(warning string) bool { return warning == StrayQuote || warning == SecondQuestionMark }
 
 var (
 	swallowedParameter = regexp.MustCompile(`\?[A-Za-z_][\w.-]*=`)
@@ -142,10 +142,10 @@ func (b backend) warnings(raw, text string, u *url.URL) (list []string) {
 		list = append(list, "ignored the end of the URL from #: write # in a value as %23")
 	}
 	if b.endsInStrayQuote(text, u) {
-		return append(list, strayQuote)
+		return append(list, StrayQuote)
 	}
 	if b.hasQuotedName(raw, u) {
-		return append(list, quotedName)
+		return append(list, QuotedName)
 	}
 	hasSeparator := b.network && (strings.ContainsAny(u.Path, ",;&") || strings.Contains(u.Path, "://"))
 	if hasSuspectQuote(u.Path) || hasSeparator || strings.Contains(u.Path, "$") {

@@ -70,7 +70,7 @@ func Parse(raw string, registered []string, foreign ...string) (u *url.URL, warn
 		warnings = append(warnings, b.warnings(raw, text, u)...)
 	}
 	if hasSecondQuestionMark(text) {
-		warnings = append(warnings, secondQuestionMark)
+		warnings = append(warnings, SecondQuestionMark)
 	}
 	return u, warnings, nil
 }

@@ -143,9 +143,11 @@ type Locker interface {
 	// unknown, and the lease stays valid until its previous deadline.
 	//
 	// Extend MUST NOT revive a lease that the server has freed, even if the key is still free, and
-	// MUST NOT affect a successor's lease. Key, ID and Token never change. TTL changes only if the
-	// server grants a different one. A delayed copy SHOULD NOT undo a later Extend with a longer TTL,
-	// so the server may keep the later of two expiries.
+	// MUST NOT affect a successor's lease, even one on the same Locker. Key, ID and Token never change.
+	//
+	// For a minimum hold, Client asks for a longer TTL than that of the grant. Extend may fail or grant
+	// less, but MUST NOT return a longer TTL than the server has granted. A delayed copy SHOULD NOT undo
+	// a later Extend with a longer TTL, so the server may keep the later of two expiries.
 	//
 	// Calls for one lease may overlap and return in any order; the latest Start counts. A backend
 	// with one connection for the lease may serve them with one request, and then returns that
@@ -154,8 +156,8 @@ type Locker interface {
 	Extend(ctx context.Context, lease Lease) (Lease, error)
 
 	// Release frees the lock if and only if this grant, identified by Key and ID, still holds it.
-	// It never affects a successor. It returns nil if the server has freed the lock, and ErrLost if
-	// the grant no longer held it. After any other error the outcome is unknown.
+	// It never affects a successor, even one on the same Locker. It returns nil if the server has freed
+	// the lock, and ErrLost if the grant no longer held it. After any other error the outcome is unknown.
 	//
 	// The reply to a successful Release can be lost, so repeating it MUST return nil for as long as
 	// drivers may retry on their own; 15 seconds is recommended. Later it may return ErrLost. A
@@ -169,9 +171,11 @@ type Locker interface {
 	// request, a request still in flight, and a grant whose reply was lost. It returns nil even if
 	// there was nothing to undo.
 	//
-	// Callers never overlap Release with an Extend of the same lease. If several leases share a
-	// server timer, the backend MUST retry a Release with an unknown outcome until the server
-	// replies or the timer expires. Otherwise their renewals would keep the lock held.
+	// Releases of one lease may overlap. If one of them frees the lock, the others count as its repeats.
+	// Callers never overlap Release with an Extend of the same lease.
+	//
+	// If several leases share a server timer, the backend MUST retry a Release with an unknown outcome
+	// until the server replies or the timer expires. Otherwise their renewals would keep the lock held.
 	Release(ctx context.Context, lease Lease) error
 
 	// Capabilities returns the backend's guarantees. The result never changes, and the call sends

@@ -101,6 +101,8 @@ var brokenLockers = []faultyLocker{
 	{name: "freed a little early", checks: []string{"ttl-per-call", "dropped-locker"}, server: always(ttlAtServer(little))},
 	{name: "a short TTL becomes a long one", checks: []string{"ttl-per-call"}, server: always(ttlAtServer(notShort))},
 	{name: "a very long TTL overflows", checks: []string{"ttl-per-call"}, server: always(ttlAtServer(overflows))},
+	{name: "extend echoes a TTL that cannot change", checks: []string{"ttl-per-call"}, server: always(limitsExtend(ttlOfTheGrant, true))},
+	{name: "extend echoes a TTL above the server's limit", checks: []string{"ttl-per-call"}, server: always(limitsExtend(anHour, true))},
 	{name: "a reset is answered as held", checks: []string{"ambiguous-acquire"}, client: always(resetMeansHeld)},
 	{name: "one who asks once overtakes", checks: []string{"fair"}, client: overtakes},
 	{name: "a withdrawal requeues the other waiters", checks: []string{"fair"}, server: requeuesOthers},
@@ -136,6 +138,9 @@ var mendedLockers = []faultyLocker{
 	{name: "a loss told by the server", checks: []string{"shared-timer"}, server: always(extendsAll), client: always(freesByClock(true))},
 	{name: "notification with fallback", checks: []string{"lost-wakeup", "handover", "vanished-holder"}, client: wakeUps(fallbackPeriod), promises: fallback},
 	{name: "notification that returns", checks: []string{"wakeups-return"}, client: wakeUps(longFallback), promises: slowFallback},
+	{name: "extend returns a TTL that cannot change", checks: []string{"ttl-per-call"}, server: always(limitsExtend(ttlOfTheGrant, false))},
+	{name: "extend returns the server's limit", checks: []string{"ttl-per-call"}, server: always(limitsExtend(anHour, false))},
+	{name: "extend refuses a longer TTL", checks: []string{"ttl-per-call"}, server: always(refusesLongerTTL)},
 	{name: "fast polls", checks: []string{"fair"}, client: polls(func(int) time.Duration { return time.Millisecond }), promises: notFair},
 }
 

@@ -38,8 +38,8 @@ var cleanupChecks = []check{
 	},
 	{
 		name: "release-twice",
-		clause: "A second Release does not affect the next holder. Lock.Release repeats its first " +
-			"result.",
+		clause: "Neither a second Release nor another call for a released lease affects the next holder, even " +
+			"on the same Locker. Lock.Release repeats its first result.",
 		run: releaseTwice,
 	},
 	{
@@ -78,7 +78,7 @@ var cleanupChecks = []check{
 	},
 	{
 		name:   "release-is-idempotent",
-		clause: "A repeated Release returns nil and never affects the next holder.",
+		clause: "A Release that repeats or overlaps another for the same lease returns nil, and never affects the next holder.",
 		run:    releaseIsIdempotent,
 	},
 	{
@@ -336,6 +336,7 @@ func releaseTwice(t *trial) {
 
 	lease := t.acquire(l, t.key("locker"), ttl(t.long))
 	twice(lease.Key, func() error { return l.Release(t.ctx, lease) }, locker.ErrLost)
+	t.releasedLeasesSpareSuccessors(l, observer)
 
 	client := t.clientOf(l, locker.WithTTL(t.long))
 	lock, err := client.Acquire(t.ctx, t.key("client"))

@@ -45,7 +45,7 @@ var contractChecks = []check{
 	{
 		name: "ttl-per-call",
 		clause: "Each lease has the TTL of its own request. A backend may round it up, but never " +
-			"down.",
+			"down. If Extend is asked for a longer TTL, it returns no more than the server has granted.",
 		run: ttlPerCall,
 	},
 	{
@@ -261,6 +261,9 @@ func ttlPerCall(t *trial) {
 		t.mustBeFree(observer, t.key("longest"))
 	}
 
+	extender, _ := t.open() // so that a longer TTL cannot reach a timer that the other leases share
+	t.spawn(func() { t.reportsGrantedTTL(extender, observer) })
+
 	// The shortest TTL, one below the backend's minimum, and two that are not round numbers.
 	step := max(t.caps.Granularity, 1)
 	raised := []time.Duration{locker.MinTTL, max(locker.MinTTL, t.caps.MinTTL/2), t.TTL + t.caps.Granularity/2 + 1, t.TTL * 29 / 20}
@@ -291,6 +294,46 @@ func ttlPerCall(t *trial) {
 	if err == nil {
 		t.undisturbed(l, longest) // an overflow would have shortened it
 	}
+	t.spawned.Wait()
+}
+
+// reportsGrantedTTL asks Extend for a longer TTL, as a minimum hold does. The backend may refuse, or grant
+// less, but the key must be held for the TTL that it returns.
+func (t *trial) reportsGrantedTTL(l, observer locker.Locker) {
+	lengthen := func(r renewer, lease locker.Lease, d time.Duration) locker.Lease {
+		longer := lease
+		longer.TTL = d
+		if renewed, err := r.Extend(t.ctx, longer); err == nil {
+			return renewed
+		}
+		return lease
+	}
+	methods := renewers(l)
+	t.parallel(len(methods), func(i int) {
+		r := methods[i]
+		// This outlasts the first TTL by more than the server may add to that.
+		lease := lengthen(r, t.acquire(l, t.key(r.method+", longer")), t.allowed(2*t.TTL+t.caps.Expiry))
+		t.lasts(observer, lease)
+		_ = l.Release(t.ctx, lease) // it may have expired
+	})
+
+	// No check can wait for a server's own limit, but the server may say how much time is left.
+	for _, r := range methods {
+		lease := lengthen(r, t.acquire(l, t.key(r.method+", longest"), ttl(t.long)), locker.MaxTTL)
+		if left := t.timeLeft(observer, lease.Key); left > 0 && left < remaining(lease)/2 {
+			t.Errorf(Hygiene, "%s returned a TTL of %v, but the server keeps %q for only %v", r.method, lease.TTL, lease.Key, left)
+		}
+		t.release(l, lease)
+	}
+}
+
+// timeLeft returns for how long the server says that it keeps a held key, or 0 if it does not say.
+func (t *trial) timeLeft(observer locker.Locker, key string) time.Duration {
+	_, err := observer.Acquire(t.ctx, t.request(key, noWait))
+	if held, ok := errors.AsType[*locker.HeldError](err); ok && held.Remaining > 0 {
+		return held.Remaining
+	}
+	return t.inspect(observer, key).Remaining
 }
 
 func holderDies(t *trial) {

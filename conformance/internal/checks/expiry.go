@@ -32,9 +32,10 @@ var expiryChecks = []check{
 		run: blip,
 	},
 	{
-		name:   "no-resurrection",
-		clause: "Extend does not restore an expired lease, even if the key is free, and Release reports the loss.",
-		run:    noResurrection,
+		name: "no-resurrection",
+		clause: "Extend does not restore an expired lease, even if the key is free, and Release reports the loss. " +
+			"No call for that lease affects its successor, even on the same Locker.",
+		run: noResurrection,
 	},
 	{
 		name: "conservative-deadline",
@@ -159,7 +160,8 @@ func blip(t *trial) {
 func noResurrection(t *trial) {
 	a, _ := t.open()
 	observer, _ := t.open()
-	leases := make([]locker.Lease, 40) // many, to catch an intermittent bug
+	t.spawn(func() { t.expiredLeasesSpareSuccessors(a, observer) })
+	leases := make([]locker.Lease, 32) // many, to catch an intermittent bug
 	t.parallel(len(leases), func(i int) {
 		if i%2 == 0 {
 			leases[i] = t.acquire(a, t.key(strconv.Itoa(i)))
@@ -187,6 +189,7 @@ func noResurrection(t *trial) {
 			t.Errorf(Hygiene, "Release of an expired lease succeeded, want ErrLost")
 		}
 	})
+	t.spawned.Wait()
 }
 
 // roundTrips measures how many round trips an Acquire and an Extend take. It measures time because

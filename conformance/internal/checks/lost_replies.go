@@ -305,7 +305,7 @@ func releaseIsIdempotent(t *trial) {
 	repeat := func(lease locker.Lease) {
 		for range 2 {
 			if err := l.Release(t.ctx, lease); err != nil {
-				t.Errorf(Hygiene, "a repeated Release got %v, want nil like the first", err)
+				t.Errorf(Hygiene, "a Release that repeated or overlapped another for the same lease got %v, want nil", err)
 			}
 		}
 	}

@@ -49,6 +49,7 @@ var musts = map[string][]must{
 		{"MUST NOT be granted the lock through", "a lost waiter is granted", "waiter-loses-session"},
 		{"MUST NOT revive a lease", "extend that re-creates a free key", "no-resurrection"},
 		{"MUST NOT affect a successor's lease", "extend without owner check", "late-extend"},
+		{"MUST NOT return a longer TTL", "extend echoes a TTL that cannot change", "ttl-per-call"},
 		{"repeating it MUST return nil", "a repeated release answered as lost", "ambiguous-release"},
 		{"MUST undo a queued request", "a wait cannot be withdrawn", "withdrawn-while-waiting"},
 		{"MUST undo a queued request", "lock kept on a timed-out wait", "ambiguous-acquire"},

@@ -105,6 +105,8 @@ func transfers(t *trial) {
 
 	// The sender can use the key again, whatever it has kept of the first lease.
 	t.undisturbed(sender, t.acquire(sender, key, ttl(t.long)))
+	t.transferredLeasesSpareSuccessors(sender, observer)
+
 	embedding := struct{ locker.Transferer }{}
 	for layer := range layers(sender) {
 		if own, ok := layer.(locker.Transferer); ok {

@@ -110,9 +110,17 @@ func (t *trial) expires(observer locker.Locker, lease locker.Lease) {
 	t.expiresBy(observer, lease, t.freeAt(lease))
 }
 
-// expiresBy is expires with an explicit limit. It polls faster towards the end of the TTL, to find
-// a lock that is freed slightly early.
+// expiresBy is expires with an explicit limit.
 func (t *trial) expiresBy(observer locker.Locker, lease locker.Lease, limit time.Time) {
+	if t.lasts(observer, lease) {
+		next, _ := t.freeWithin(observer, lease.Key, lease.Start, limit.Sub(lease.Start))
+		t.release(observer, next)
+	}
+}
+
+// lasts verifies that the key of an unrenewed lease is held until its TTL ends, and reports whether it was
+// still held at the last try. It polls faster towards the end, to find a lock that is freed slightly early.
+func (t *trial) lasts(observer locker.Locker, lease locker.Lease) (stillHeld bool) {
 	t.looked(probeNearEnd, false)
 	for left := early(lease, time.Now()); left > 0; left = early(lease, time.Now()) {
 		asked := time.Now()
@@ -124,12 +132,11 @@ func (t *trial) expiresBy(observer locker.Locker, lease locker.Lease, limit time
 					lease.Key, got.Token, left, lease.TTL)
 			}
 			t.release(observer, got)
-			return
+			return false
 		}
 		t.pass(max(time.Millisecond, min(lease.TTL/10, left/2)))
 	}
-	next, _ := t.freeWithin(observer, lease.Key, lease.Start, limit.Sub(lease.Start))
-	t.release(observer, next)
+	return true
 }
 
 // inspect returns the holder of key. Without Inspect, it returns no holder and -1 waiters.

@@ -16,8 +16,9 @@ var waitedChecks = []check{
 		name: "waited-grant",
 		clause: "A lease granted after a wait is honored until Start + TTL. Its TTL is shorter than " +
 			"requested only if Request.FirstTTL allows it, and only until it is extended.",
-		long: true,
-		run:  waitedGrant,
+		long:      true,
+		extraTime: 2 * expiriesPerTTL * maxOverstay, // for the wait and the lease of agedGrant
+		run:       waitedGrant,
 	},
 	{
 		name: "withdrawn-while-waiting",
@@ -34,33 +35,83 @@ var waitedChecks = []check{
 }
 
 func waitedGrant(t *trial) {
+	const plain, aged = 8, 4
 	observer, _ := t.open()
 	holder, _ := t.open()
-	t.parallel(12, func(i int) {
-		waiter, net := t.open()
-		key := t.key(strconv.Itoa(i))
-		held := t.acquire(holder, key, ttl(t.long))
-		granted := t.queueUp(waiter, net, observer, key, 1, withFirstTTL(i/8))
-		if i%2 == 0 {
-			net.Delay(t.TTL/10, t.TTL/10) // delays the notification
+	t.parallel(plain+aged, func(i int) {
+		held := t.acquire(holder, t.key(strconv.Itoa(i)), ttl(t.long))
+		if i < plain {
+			t.plainGrant(holder, observer, held, i)
+		} else {
+			t.agedGrant(holder, observer, held, i-plain)
 		}
-		t.pass(t.TTL * time.Duration(1+i%4) / 4) // uses up a timer that wrongly started with the wait
-		t.release(holder, held)
-		g := receive(t, granted, max(t.caps.Fallback+t.slack, t.freed())+t.TTL/2, "a waiter gets the key that was released")
-		//nolint:staticcheck // existing backends may still honor FirstTTL
-		if least := cmp.Or(t.request(key, withFirstTTL(i/8)).FirstTTL, t.TTL); g.lease.TTL < least {
-			t.Errorf(Hygiene, "the lease has a TTL of %v, want at least %v", g.lease.TTL, least)
-		}
-		if i >= 10 {
-			g.lease.TTL = t.TTL
-			lease, err := waiter.Extend(t.ctx, g.lease)
-			if err != nil || lease.TTL < t.TTL {
-				t.Fatalf(Liveness, "extending a lease granted with FirstTTL returned %+v, %v", lease, err)
-			}
-			g = grant{lease, time.Now()}
-		}
-		t.expiresBy(observer, g.lease, g.at.Add(t.freed()))
 	})
+	t.skipIfExpiryHides("a Start that is read after the wait")
+}
+
+// plainGrant has waiter number i wait for up to a TTL. From number 4 on, the waiters allow a short first
+// lease, and from number 6 on they extend it.
+func (t *trial) plainGrant(holder, observer locker.Locker, held locker.Lease, i int) {
+	waiter, net := t.open()
+	granted := t.queueUp(waiter, net, observer, held.Key, 1, withFirstTTL(i/4))
+	if i%2 == 0 {
+		net.Delay(t.TTL/10, t.TTL/10) // delays the notification
+	}
+	t.pass(t.TTL * time.Duration(1+i%4) / 4) // uses up a timer that wrongly started with the wait
+	t.release(holder, held)
+	g := receive(t, granted, max(t.caps.Fallback+t.slack, t.freed())+t.TTL/2, "a waiter gets the key that was released")
+	//nolint:staticcheck // existing backends may still honor FirstTTL
+	if least := cmp.Or(t.request(held.Key, withFirstTTL(i/4)).FirstTTL, t.TTL); g.lease.TTL < least {
+		t.Errorf(Hygiene, "the lease has a TTL of %v, want at least %v", g.lease.TTL, least)
+	}
+	if i >= 6 {
+		g.lease.TTL = t.TTL
+		lease, err := waiter.Extend(t.ctx, g.lease)
+		if err != nil || lease.TTL < t.TTL {
+			t.Fatalf(Liveness, "extending a lease granted with FirstTTL returned %+v, %v", lease, err)
+		}
+		g = grant{lease, time.Now()}
+	}
+	t.expiresBy(observer, g.lease, g.at.Add(t.freed()))
+}
+
+// expiriesPerTTL is the least ratio of an aged grant's TTL to Capabilities.Expiry.
+const expiriesPerTTL = 8
+
+// agedGrant is for a backend that renews a waiter's timer a few times in each TTL. At the grant, that
+// timer has been running since its last renewal, and a Start that is read afterwards hides this age. The
+// key is then freed early only if the age exceeds Capabilities.Expiry. So the TTL is long enough for the
+// renewals to be further apart than that, and the key is released once the waiter has sent nothing for longer.
+// Behind Network.Wrap no renewal is visible, so the least wait also grows with the waiter's number i.
+func (t *trial) agedGrant(holder, observer locker.Locker, held locker.Lease, i int) {
+	d := max(t.TTL, min(expiriesPerTTL*t.overstay(), t.long))
+	waiter, net := t.open()
+	granted := t.queueUp(waiter, net, observer, held.Key, 1, ttl(d))
+	age := d / expiriesPerTTL * 5 / 4
+	t.awaitSilence(net, age, age+age*time.Duration(2*i)/5)
+	t.release(holder, held)
+	freed := t.freed() - t.TTL + d
+	g := receive(t, granted, max(t.caps.Fallback+t.slack, freed)+t.TTL/2, "a waiter gets the key that was released")
+	if g.lease.TTL < d {
+		t.Errorf(Hygiene, "the lease has a TTL of %v, want at least %v", g.lease.TTL, d)
+	}
+	t.expiresBy(observer, g.lease, g.at.Add(freed))
+}
+
+// awaitSilence waits for at least least, and then until net has carried no request for the given time. It
+// gives up once one request and a whole silence could have followed, because a waiter may poll more often.
+func (t *trial) awaitSilence(net *Network, silence, least time.Duration) {
+	began := time.Now()
+	requests, lastRequest := net.Stats().Requests, began
+	for time.Since(began) < least+2*silence {
+		t.pass(silence / 20)
+		if n := net.Stats().Requests; n != requests {
+			requests, lastRequest = n, time.Now()
+		}
+		if time.Since(began) >= least && time.Since(lastRequest) >= silence {
+			return
+		}
+	}
 }
 
 func withdrawnWhileWaiting(t *trial) {

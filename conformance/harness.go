@@ -18,13 +18,17 @@ type Harness struct {
 	// a backend that has no network. Closing the Locker must close every connection that Open made.
 	Open func(ctx context.Context, net *Network) (locker.Locker, error)
 	// TTL is the shortest TTL that the backend enforces precisely. The default is 2 s. It is rounded
-	// up to the backend's MinTTL and Granularity. The duration of the suite grows with it. Some
-	// checks use a TTL of a minute or more, or the backend's longest. A limit below a minute must
-	// be at least 15 s and five times TTL.
+	// up to the backend's MinTTL and Granularity. Some checks use a TTL of a minute or more, or the
+	// backend's longest. A limit below a minute must be at least 15 s and five times TTL.
+	//
+	// On two cores, a run takes about a minute plus 30 times TTL, or half as long with an AtOnce of 16.
+	// Slow restarts, a Cluster and Capabilities.Expiry add to that. With a TTL above 10 s, raise go test's
+	// -timeout from its ten minutes, for example to 30m.
 	TTL time.Duration
 	// AtOnce is the number of checks that run concurrently. The default is three times GOMAXPROCS, and
 	// at most 16. A lower value takes longer, but puts less load on the server and needs fewer
-	// connections. The load checks run after the others.
+	// connections. The load checks run after the others. If AtOnce is not set and the test's deadline is
+	// too near for the default, [Run] uses 16 and runs the load checks among the others.
 	AtOnce int
 
 	// Expire removes a lease from the server immediately, without involving its holder. Like a real

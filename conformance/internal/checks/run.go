@@ -76,7 +76,11 @@ func runChecksAsTests[T TestingT[T]](t T, s *suite, checks []check) {
 	func() {
 		working.Lock()
 		defer working.Unlock()
-		work(checks, s.AtOnce, run)
+		w := s.widthFor(testDeadline(t)) // only now, because another suite may have used up the time
+		if w == hurried {
+			t.Log(fmt.Sprintf("the test's deadline is near, so %d checks run at once; to avoid that, raise -timeout or set Harness.AtOnce", w.atOnce))
+		}
+		work(checks, w, run)
 	}()
 	disrupt(checks, run)
 }

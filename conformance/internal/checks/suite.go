@@ -116,32 +116,22 @@ func (h Harness) missing(needs need) []string {
 	return names
 }
 
-// Checks mostly wait, but each opens several connections, and the server usually shares the machine.
-// With more checks than these, a server that starts a process for each connection replies too late.
-const (
-	checksPerProcessor = 3
-	maxDefaultAtOnce   = 16
-)
-
-// defaultAtOnce returns the default of Harness.AtOnce.
-func defaultAtOnce(processors int) int { return min(checksPerProcessor*processors, maxDefaultAtOnce) }
-
 // schedule calls run for each check, and returns when all are done.
 func schedule(checks []check, atOnce int, run func(check)) {
-	work(checks, atOnce, run)
+	work(checks, width{atOnce: atOnce}, run)
 	disrupt(checks, run)
 }
 
 // work runs the checks that use the CPUs: the concurrent ones, then the load checks, which would make
 // those late, and then those that run alone.
-func work(checks []check, limit int, run func(check)) {
+func work(checks []check, w width, run func(check)) {
 	var concurrent, loads []check
 	var background sync.WaitGroup
 	othersDone := make(chan struct{})
 	for _, r := range checks {
 		switch {
 		case r.alone || r.disruptive:
-		case r.advisory == loadAdvice:
+		case r.advisory == loadAdvice && !w.loadsAlongside:
 			loads = append(loads, r)
 		case r.background:
 			r.othersDone = othersDone
@@ -150,8 +140,8 @@ func work(checks []check, limit int, run func(check)) {
 			concurrent = append(concurrent, r)
 		}
 	}
-	together(concurrent, limit, run)
-	together(loads, limit, run)
+	together(concurrent, w.atOnce, run)
+	together(loads, w.atOnce, run)
 	close(othersDone)
 	background.Wait()
 	for _, disruptive := range []bool{false, true} {
@@ -199,6 +189,8 @@ type suite struct {
 	ahead func() time.Duration              // wallAhead, except in tests
 	late  func(due time.Time) time.Duration // time.Since, except in tests
 
+	choosesWidth bool // the harness has not set AtOnce
+
 	longest time.Duration // the longest TTL that the backend is known to accept
 	long    time.Duration // longTTL, or longest if that is less
 
@@ -222,10 +214,10 @@ func newSuite(ctx context.Context, h Harness) (_ *suite, err error) {
 	if h.TTL <= 0 {
 		h.TTL = 2 * time.Second
 	}
-	if h.AtOnce <= 0 {
-		h.AtOnce = defaultAtOnce(runtime.GOMAXPROCS(0))
+	s := &suite{Harness: h, choosesWidth: h.AtOnce <= 0, slack: slack(), ahead: wallAhead, late: time.Since}
+	if s.choosesWidth {
+		s.AtOnce = defaultAtOnce(runtime.GOMAXPROCS(0))
 	}
-	s := &suite{Harness: h, slack: slack(), ahead: wallAhead, late: time.Since}
 	ctx, cancel := context.WithTimeout(ctx, s.watchdog())
 	defer cancel()
 	net := faultnet.NewNetwork()

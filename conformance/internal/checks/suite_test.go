@@ -202,14 +202,6 @@ func TestPollAsksOnceMoreAfterTheEnd(t *testing.T) {
 	})
 }
 
-func TestDefaultAtOnceFitsTheMachine(t *testing.T) {
-	for processors, want := range map[int]int{1: 3, 2: 6, 4: 12, 64: 16} {
-		if got := defaultAtOnce(processors); got != want {
-			t.Errorf("with %d processors, %d checks run at once, want %d", processors, got, want)
-		}
-	}
-}
-
 func TestScheduleRunsChecksThatAreAloneLast(t *testing.T) {
 	const atOnce = 16
 	faketime.Test(t, func(t *testing.T) {

@@ -363,6 +363,19 @@ func TestChecksHaveNamesClausesAndFunctions(t *testing.T) {
 	}
 }
 
+func TestManualListsEveryCheck(t *testing.T) {
+	t.Parallel()
+	_, section, _ := strings.Cut(readFile(t, "../../../docs/conformance.md"), "## All checks")
+	var listed []string
+	for _, match := range regexp.MustCompile("`([a-z-]+)`(?:,| \\|)").FindAllStringSubmatch(section, -1) {
+		listed = append(listed, match[1])
+	}
+	slices.Sort(listed)
+	if want := slices.Sorted(slices.Values(Names())); !slices.Equal(listed, want) {
+		t.Errorf("docs/conformance.md lists %q, want %q", listed, want)
+	}
+}
+
 func TestNetworkChecksPassOnMemory(t *testing.T) {
 	faketime.Test(t, func(t *testing.T) {
 		newTestSuite(t, memory()).runChecks(t.Context(), networkChecks, func(r Result) {

@@ -8,8 +8,10 @@
 // error. A guard in memory protects only what ends with its process.
 //
 // Every guard compares the token with the highest, records it, and reads or writes, all in one step
-// that excludes the key's other calls. So no lower token passes after a higher one. The table
-// internal/test/safety/guards.txt removes each condition.
+// that excludes the key's other calls. So no lower token passes after a higher one is recorded. In SQL,
+// that is once its transaction commits: after a rollback, a lower token passes again. A caller that relies
+// on a guarded read must therefore commit it. The table internal/test/safety/guards.txt removes each
+// condition.
 //
 //   - In memory, the step is under the key's mutex. The token counts even if the write fails. Checks:
 //     TestGuards, TestGuardHoldsBackANewerWrite.

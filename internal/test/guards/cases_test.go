@@ -27,9 +27,12 @@ var cases = []struct {
 }
 
 func TestGuards(t *testing.T) {
-	servertest.Long(t)
+	servertest.Standard(t)
 	for _, g := range guards {
 		t.Run(g.name, func(t *testing.T) {
+			if !g.quick {
+				servertest.Long(t)
+			}
 			r := g.open(t)
 			for _, c := range cases {
 				t.Run(c.name, func(t *testing.T) { c.run(t, r) })

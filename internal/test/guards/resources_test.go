@@ -40,19 +40,20 @@ type resource struct {
 }
 
 var guards = []struct {
-	name string
-	open func(*testing.T) resource
+	name  string
+	open  func(*testing.T) resource
+	quick bool // it starts no server
 }{
-	{"memory", inMemory},
-	{"files", inFiles},
-	{"redis", inRedis},
-	{"etcd", inEtcd},
-	{"pgx", withPgx},
-	{"pgbackend-sql", func(t *testing.T) resource { return inPostgres(t, pgbackend.GuardTable, pgbackend.GuardSQL) }},
-	{"sql-postgres", func(t *testing.T) resource {
+	{name: "memory", open: inMemory, quick: true},
+	{name: "files", open: inFiles, quick: true},
+	{name: "redis", open: inRedis},
+	{name: "etcd", open: inEtcd},
+	{name: "pgx", open: withPgx},
+	{name: "pgbackend-sql", open: func(t *testing.T) resource { return inPostgres(t, pgbackend.GuardTable, pgbackend.GuardSQL) }},
+	{name: "sql-postgres", open: func(t *testing.T) resource {
 		return inPostgres(t, sqlbackend.PostgresGuardTable, guardFor(sqlbackend.Postgres))
 	}},
-	{"sql-mysql", inMariaDB},
+	{name: "sql-mysql", open: inMariaDB},
 }
 
 func crashOf(t *testing.T, server *servertest.Server) func(string) error {

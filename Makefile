@@ -2,7 +2,7 @@
 # their own, so that they raise no version in go.mod, and are built into bin/.
 
 .DEFAULT_GOAL := help
-.PHONY: help setup setup-long test-short test test-all test-long test-modules check vulncheck images mmdebstrap test-containers test-mysql test-matrix bench torture model mutate mutate-safety tidy update
+.PHONY: help setup setup-long test-short test test-all test-long test-modules cover check vulncheck images mmdebstrap test-containers test-mysql test-matrix bench torture model mutate mutate-safety tidy update
 .NOTPARALLEL: # many tests depend on timing
 
 NESTED := bench containers examples/recipes internal/test/drivers lockerotel s3backend
@@ -83,6 +83,19 @@ test-long: setup bin/kube-apiserver ## run the long tier of the root module
 test-modules: setup-long ## run the long tier of the nested modules
 	set -e; for module in s3backend lockerotel examples/recipes internal/test/drivers; do (cd $$module && $(LONG_TEST) ./...); done
 	CI=true CGO_ENABLED=0 go -C bench test -vet=off ./...
+
+# go test -cover counts only a package's own tests. Most of the root's are in internal/test/client, and a backend's
+# tests also cover its internal packages.
+coverage = $(WITH_SERVERS) -coverpkg $(2) -coverprofile bin/cover-$(1).out $(2) $(3)
+
+cover: setup ## measure the coverage of the root package, Redis, etcd and PostgreSQL in the standard tier
+	$(call coverage,root,.,./internal/test/client)
+	$(call coverage,redis,./redisbackend/...)
+	$(call coverage,etcd,./etcdbackend/...)
+	$(call coverage,postgres,./pgbackend/...)
+	@for name in root redis etcd postgres; do \
+		go tool cover -func bin/cover-$$name.out | awk -v name=$$name 'END { printf "%-9s %s\n", name, $$NF }'; \
+	done
 
 # With -race, the linters and the tests share their compiled packages.
 LINT := GOFLAGS="$$(go env GOFLAGS) -race" $(CURDIR)/bin/golangci-lint run

@@ -105,9 +105,11 @@ type Transferer interface {
 	TransfersFor(t Transferer) bool
 
 	// Transfer replaces the exclusive lease with from.Key, from.ID and from.Token by a lease for the
-	// request to, which is for the same key. It uses no other field of from, which may have been
-	// granted by another Locker. The new lease has the TTL and the label of to, and MUST have the same
-	// token. All rules for a lease from Acquire apply to it.
+	// request to, which is for the same key. The new lease has the TTL and the label of to, and MUST have
+	// the same token. All rules for a lease from Acquire apply to it.
+	//
+	// Another Locker may have granted from, so Transfer cannot rely on its other fields. The locker
+	// command uses from.State to mark a revocation for this module's backends. Others ignore that value.
 	//
 	// The step MUST be atomic: the key is never free, waiters keep their places, and of several calls
 	// for one lease at most one succeeds. If neither from nor to holds the key, Transfer MUST change

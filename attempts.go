@@ -21,7 +21,7 @@ import (
 // from T/500 to T/8.
 //
 // Without WithReleaseTimeout, a Do whose context has ended stops waiting for its release 1 s after that
-// began, and the release goes on in the background; see chore.go.
+// began, and the release goes on in the background; see release_own.go.
 const (
 	// attemptsPerTimeout divides the release timeout, so that an attempt that hangs on a dead
 	// connection leaves time for two more.

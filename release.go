@@ -46,7 +46,7 @@ func (s *settings) releaseWait(ctx context.Context) context.Context {
 // result. If the lock has already ended, it returns the loss or the result of the call that ended it.
 // Work is the result of the work, for the observer.
 //
-// If wait ends first, endOnce returns nil and dispose goes on; see runChore.
+// If wait ends first, endOnce returns nil and dispose goes on; see runOwnRelease.
 func (l *Lock) endOnce(wait context.Context, work error, dispose func() error) error {
 	l.mu.Lock()
 	now := l.client.clock.Now()
@@ -63,7 +63,7 @@ func (l *Lock) endOnce(wait context.Context, work error, dispose func() error) e
 
 	switch {
 	case earlierEnd == nil:
-		return l.runChore(wait, func() error {
+		return l.runOwnRelease(wait, func() error {
 			l.answer = dispose()
 			close(l.released)
 			l.reportEnd(l.answer, work, now.Mono)

@@ -178,7 +178,7 @@ func TestObserverPanicWithoutACallerIsLogged(t *testing.T) {
 				cause(t, s, c)
 				matches(t, c.Close(), nil)
 				wantFree(t, s)
-				if !strings.Contains(log.String(), "panic=unfinished") || !strings.Contains(log.String(), "chore_test.go") {
+				if !strings.Contains(log.String(), "panic=unfinished") || !strings.Contains(log.String(), "release_own_test.go") {
 					t.Errorf("want the panic and its stack in the log: %s", &log)
 				}
 			})

@@ -9,16 +9,17 @@ import (
 	"github.com/locker/locker/internal/pace"
 )
 
-// runChore runs a release that a call makes by itself, and returns its result. A chore does not outlast
-// its caller: once ctx is done and the server has been silent, runChore returns nil, and the chore goes
-// on in the background. A healthy server replies sooner, so a canceled call still leaves the key free.
+// runOwnRelease runs a release that a call such as Do makes by itself, and returns its result. That does
+// not hold up the caller: once ctx is done and the server has been silent, runOwnRelease returns nil, and
+// the release goes on in the background. A healthy server replies sooner, so a canceled call still leaves
+// the key free.
 //
-// If the chore panics while the caller waits, as an observer may, the panic continues in the caller.
-// Otherwise it is logged. The caller has added the chore to the Client's work.
-func (l *Lock) runChore(ctx context.Context, chore func() error) error {
+// If the release panics while the caller waits, as an observer may, the panic continues in the caller.
+// Otherwise it is logged. The caller has added the release to the Client's work.
+func (l *Lock) runOwnRelease(ctx context.Context, release func() error) error {
 	if ctx.Done() == nil {
 		defer l.client.work.Done()
-		return chore()
+		return release()
 	}
 	type outcome struct {
 		err      error
@@ -39,7 +40,7 @@ func (l *Lock) runChore(ctx context.Context, chore func() error) error {
 				l.logPanic(out.panicked)
 			}
 		}()
-		out.err = chore()
+		out.err = release()
 	}()
 
 	var out outcome

@@ -15,7 +15,7 @@ const (
 	// minPollInterval keeps a semaphore with few slots from being polled more often than is useful.
 	minPollInterval = 250 * time.Millisecond
 	// confirmDelay is how soon all slots are tried after a doubtful first inspection, because a permit
-	// may have been free all along. It lets the first waiter take its place at the server before that.
+	// may have been free all along. It lets the first waiter join the queue at the server before that.
 	confirmDelay = 5 * time.Millisecond
 	// lastLookLead is how long before its end a wait looks for a free slot once more, besides the time
 	// that the requests take. It allows for a late timer and a slow reply.
@@ -213,7 +213,7 @@ func (sem *semaphore) finishPoll(states []slotState) {
 //
 // Its holder may keep it for hours while other slots change hands between two polls. So if the target
 // keeps its holder while another slot has threshold handoffs, that slot becomes the target. A move
-// costs the place in the server's queue, so each one doubles the threshold.
+// costs the position in the server's queue, so each one doubles the threshold.
 type waitTarget struct {
 	slot      int      // noSlot before the first poll, and while this Client holds every slot
 	tokens    []uint64 // of each slot at its last poll; nil before the first has finished

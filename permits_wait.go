@@ -166,7 +166,7 @@ type semaphore struct {
 
 // permitWaiter is one call of awaitPermit.
 type permitWaiter struct {
-	element *list.Element // its place in semaphore.waiters
+	element *list.Element // its position in semaphore.waiters
 	offer   int           // the slot to try, or noSlot
 	wake    chan struct{} // the result of next may have changed
 

@@ -27,7 +27,7 @@ const maxAdmittedReaders = 16
 
 // line is the queue of one key.
 type line struct {
-	waiting list.List // of *place: the goroutines that are not admitted yet
+	waiting list.List // of *waiter: the goroutines that are not admitted yet
 
 	admitted int  // how many requests are admitted
 	shared   bool // if any are: they are readers, not a writer
@@ -37,8 +37,8 @@ type line struct {
 	writers int                // how many of the others are exclusive
 }
 
-// place is one goroutine that waits in a line.
-type place struct {
+// waiter is one goroutine that waits in a line.
+type waiter struct {
 	called   chan struct{} // closed when the wait is over
 	shared   bool          // the waiter is a reader
 	admitted bool          // the waiter was admitted; false after disperse
@@ -90,21 +90,21 @@ func (q *queue) take(ctx context.Context, key string, shared bool) (admitted boo
 		q.mu.Unlock()
 		return true, nil
 	}
-	p := &place{called: make(chan struct{}), shared: shared}
-	p.deadline, _ = ctx.Deadline()
-	element := l.waiting.PushBack(p)
+	w := &waiter{called: make(chan struct{}), shared: shared}
+	w.deadline, _ = ctx.Deadline()
+	element := l.waiting.PushBack(w)
 	q.mu.Unlock()
 
 	select {
-	case <-p.called:
-		return p.admitted, nil
+	case <-w.called:
+		return w.admitted, nil
 	case <-ctx.Done():
 	}
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	select {
-	case <-p.called:
-		if p.admitted { // the admission arrived together with the cancellation
+	case <-w.called:
+		if w.admitted { // the admission arrived together with the cancellation
 			l.admitted--
 			q.advance(key, l)
 		}
@@ -248,7 +248,7 @@ func (q *queue) deadlines(key string) (deadlines []time.Time) {
 	defer q.mu.Unlock()
 	if l, ok := q.lines[key]; ok {
 		for e := l.waiting.Front(); e != nil; e = e.Next() {
-			deadlines = append(deadlines, e.Value.(*place).deadline)
+			deadlines = append(deadlines, e.Value.(*waiter).deadline)
 		}
 	}
 	return deadlines
@@ -270,8 +270,8 @@ func (q *queue) disperse(key string) {
 	defer q.mu.Unlock()
 	l := q.lines[key]
 	for l.waiting.Len() > 0 {
-		p := l.waiting.Remove(l.waiting.Front()).(*place)
-		close(p.called)
+		w := l.waiting.Remove(l.waiting.Front()).(*waiter)
+		close(w.called)
 	}
 	l.admitted--
 	q.advance(key, l)
@@ -281,14 +281,14 @@ func (q *queue) disperse(key string) {
 func (q *queue) advance(key string, l *line) {
 	for l.waiting.Len() > 0 {
 		first := l.waiting.Front()
-		p := first.Value.(*place)
-		if !l.hasRoomFor(p.shared) {
+		w := first.Value.(*waiter)
+		if !l.hasRoomFor(w.shared) {
 			break
 		}
 		l.waiting.Remove(first)
-		l.enter(p.shared)
-		p.admitted = true
-		close(p.called)
+		l.enter(w.shared)
+		w.admitted = true
+		close(w.called)
 	}
 	unused := l.admitted == 0 && len(l.others) == 0
 	if unused {

@@ -14,7 +14,7 @@ import (
 	"github.com/locker/locker/redisbackend/internal/waiting"
 )
 
-// fastPollTime is how long a waiter polls quickly after it has missed a wake-up and lost its place.
+// fastPollTime is how long a waiter polls quickly after it has missed a wake-up and lost its position.
 const fastPollTime = 5 * time.Second
 
 // RefusesFor implements [locker.Refuser].
@@ -57,8 +57,8 @@ func (b *Backend) Acquire(ctx context.Context, req locker.Request) (locker.Lease
 type waiter struct {
 	backend  *Backend
 	req      locker.Request
-	queued   bool      // it has had a place in the queue
-	requeued time.Time // when it last found that it had lost its place
+	queued   bool      // it has had a position in the queue
+	requeued time.Time // when it last found that it had lost its position
 }
 
 // poll asks the server for the lock once. It is the [waiting.Loop]'s Poll.
@@ -72,7 +72,7 @@ func (w *waiter) poll(ctx context.Context, mode script.Mode) (waiting.Outcome, e
 		return waiting.Outcome{Stray: res.Stray}, waiting.ErrFinished
 	case res.Status == script.OK:
 		return waiting.Outcome{Lease: script.Lease(w.req, res.Token, res.Sent), Stray: res.Stray}, nil
-	case res.Status == script.Queued && mode == script.Poll: // it was queued before, so it had lost its place
+	case res.Status == script.Queued && mode == script.Poll: // it was queued before, so it had lost its position
 		w.requeued = time.Now()
 	}
 	w.queued = mode != script.Once

@@ -260,7 +260,7 @@ func TestNewcomerDoesNotOvertakeTheLiving(t *testing.T) {
 	if _, err := newcomer.Acquire(t.Context(), try("k")); !errors.Is(err, locker.ErrHeld) {
 		t.Errorf("a newcomer got %v, want ErrHeld", err)
 	}
-	// A stall can cost the second waiter its place. TestLiveWaiterKeepsItsPlace checks their order.
+	// A stall can cost the second waiter its position. TestLiveWaiterKeepsItsPosition checks their order.
 	eventually(t, "a waiter is granted the lock", func() bool { return len(secondGrant)+len(thirdGrant) > 0 })
 	if len(secondGrant) == 0 {
 		second, secondGrant, third, thirdGrant = third, thirdGrant, second, secondGrant

@@ -246,7 +246,7 @@ func testSentinelFailoverWithWaiters(t *testing.T) {
 		eventually(t, "the lock is extended by the new primary", func() bool { _, err := other.Extend(t.Context(), held); return err == nil })
 		eventually(t, "both wait at the new primary", func() bool { h, err := other.Inspect(t.Context(), name); return err == nil && h.Waiters == 2 })
 		release(t, other, held)
-		// A waiter that was silent for too long has lost its place: either may be the first.
+		// A waiter that was silent for too long has lost its position: either may be the first.
 		next, last := answer{}, second
 		select {
 		case next = <-first:

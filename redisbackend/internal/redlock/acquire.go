@@ -77,7 +77,7 @@ func (g *Group) Acquire(ctx context.Context, req locker.Request, fastPoll bool) 
 	return out.Lease, c, nil
 }
 
-// Pending reports whether a request that failed may have a vote or a place in a queue.
+// Pending reports whether a request that failed may have a vote or a position in a queue.
 func (c *Claim) Pending() bool { return c.queued || len(c.loose) > 0 }
 
 // allRefuseSubscription reports whether no server can deliver wake-ups.

@@ -251,7 +251,7 @@ func (e *election) held() (v verdict) {
 		v.uncertain = !v.split
 	}
 	if v.split { // those at the front of the queues tend to try again first
-		steps := 1 + rand.N(min(position, waiting.MaxSpreadPlaces))
+		steps := 1 + rand.N(min(position, waiting.MaxSpreadPosition))
 		v.Delay = time.Duration(steps) * splitDelay
 	}
 	return v

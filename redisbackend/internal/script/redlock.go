@@ -78,7 +78,7 @@ func (s *Store) Repair(v Vote, token uint64, ends Time) Call {
 	return c
 }
 
-// Yield returns the vote of a failed attempt. A request that waits goes back to its place in the
+// Yield returns the vote of a failed attempt. A request that waits goes back to its position in the
 // queue. It replies OK or Skipped.
 func (s *Store) Yield(v Vote) Call {
 	return s.call(yieldScript, v.Key, v.ID, string(v.Mode), v.Attempt.String(), v.Arrival.String())

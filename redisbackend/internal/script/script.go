@@ -20,7 +20,7 @@ const (
 	// lateTombstoneTTL applies if a copy of the request may be in flight. TCP retransmits for
 	// about 100 seconds, even after the connection is closed.
 	lateTombstoneTTL = 2 * time.Minute
-	// waiterTimeout is how long a waiter keeps its place without polling.
+	// waiterTimeout is how long a waiter keeps its position without polling.
 	waiterTimeout = 3500 * time.Millisecond
 	// Grace is how long a free lock is reserved for a waiter that was woken.
 	Grace = 300 * time.Millisecond

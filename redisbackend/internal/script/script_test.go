@@ -147,7 +147,7 @@ func TestLateYieldOfAnExtendedVote(t *testing.T) {
 }
 
 // A waiter that polls is not dropped together with a dead one ahead of it.
-func TestLiveWaiterKeepsItsPlace(t *testing.T) {
+func TestLiveWaiterKeepsItsPosition(t *testing.T) {
 	f := newFixture(t)
 	f.expect(script.OK, f.Acquire(vote("holder").Request, script.Once))
 	for _, id := range []string{"dead", "second", "third"} {

@@ -1,6 +1,6 @@
 // Package waiting holds the polling loop of Acquire, for one server and for Redlock.
 //
-// The loop retries through an outage, because a waiter must keep its request ID to keep its place.
+// The loop retries through an outage, because a waiter must keep its request ID to keep its position.
 // Releases and batched renewals leave that to the Client. In a cluster, a single Extend waits for a
 // failover; see topology.Outlast.
 package waiting
@@ -20,7 +20,7 @@ import (
 )
 
 const (
-	// Waiters poll every minPoll to maxPoll. That keeps their place and covers lost wake-ups.
+	// Waiters poll every minPoll to maxPoll. That keeps their position and covers lost wake-ups.
 	minPoll, maxPoll = 1250 * time.Millisecond, 1500 * time.Millisecond
 	// FastPoll is the interval for a waiter that gets no wake-ups. It is well within script.Grace.
 	FastPoll = script.Grace / 2
@@ -28,11 +28,11 @@ const (
 	Fallback = maxPoll + 2*script.Grace + fallbackMargin
 	// fallbackMargin allows for the spread of the polls and for their round trips.
 	fallbackMargin = 300 * time.Millisecond
-	// spreadPerPlace widens the random part of a waiter's delay for each place in the queue, up to
-	// MaxSpreadPlaces. The waiters then do not all poll at the moment that a lease ends.
-	spreadPerPlace = 2 * time.Millisecond
-	// MaxSpreadPlaces is the position in the queue from which delays no longer grow.
-	MaxSpreadPlaces = 50
+	// spreadPerPosition widens the random part of a waiter's delay for each position in the queue, up to
+	// MaxSpreadPosition. The waiters then do not all poll at the moment that a lease ends.
+	spreadPerPosition = 2 * time.Millisecond
+	// MaxSpreadPosition is the position in the queue from which delays no longer grow.
+	MaxSpreadPosition = 50
 
 	// pollTimeout bounds a poll, whose connection may be dead. It doubles after a failure, because
 	// the network may just be slow.
@@ -61,8 +61,8 @@ type Outcome struct {
 // Delay returns the time until a waiter's next poll. No event announces the end of a lease, so the
 // waiter polls then.
 func Delay(remaining time.Duration, position int) time.Duration {
-	places := max(1, min(position, MaxSpreadPlaces))
-	spread := pace.Between(0, time.Duration(places)*spreadPerPlace)
+	steps := max(1, min(position, MaxSpreadPosition))
+	spread := pace.Between(0, time.Duration(steps)*spreadPerPosition)
 	if remaining == 0 { // the lock is free, and others are ahead
 		return script.Grace + spread
 	}

@@ -42,14 +42,14 @@ func (b *Backend) Acquire(ctx context.Context, req locker.Request) (locker.Lease
 	})
 	if err != nil {
 		b.hub.Remove(req.ID)
-		if out.Stray {
-			b.strays.Add(req.ID)
+		if out.InDoubt {
+			b.inDoubt.Add(req.ID)
 		}
-		pending := out.Stray || w.queued
+		pending := out.InDoubt || w.queued
 		return locker.Lease{}, b.core.acquireError(ctx, req, err, pending)
 	}
 	b.hub.Granted(req.ID)
-	out.Lease.State = &grant{owner: b.core, shared: req.Shared, stray: out.Stray}
+	out.Lease.State = &grant{owner: b.core, shared: req.Shared, inDoubt: out.InDoubt}
 	return out.Lease, nil
 }
 
@@ -67,11 +67,11 @@ func (w *waiter) poll(ctx context.Context, mode script.Mode) (waiting.Outcome, e
 	res, err := b.do(ctx, b.core.store.Acquire(w.req, mode))
 	switch {
 	case err != nil:
-		return waiting.Outcome{Stray: res.Stray}, err
+		return waiting.Outcome{InDoubt: res.InDoubt}, err
 	case res.Status == script.Finished:
-		return waiting.Outcome{Stray: res.Stray}, waiting.ErrFinished
+		return waiting.Outcome{InDoubt: res.InDoubt}, waiting.ErrFinished
 	case res.Status == script.OK:
-		return waiting.Outcome{Lease: script.Lease(w.req, res.Token, res.Sent), Stray: res.Stray}, nil
+		return waiting.Outcome{Lease: script.Lease(w.req, res.Token, res.Sent), InDoubt: res.InDoubt}, nil
 	case res.Status == script.Queued && mode == script.Poll: // it was queued before, so it had lost its position
 		w.requeued = time.Now()
 	}
@@ -83,7 +83,7 @@ func (w *waiter) poll(ctx context.Context, mode script.Mode) (waiting.Outcome, e
 		delay = min(delay, waiting.FastPoll)
 	}
 	held := &locker.HeldError{Key: w.req.Key, Holder: res.Label, Remaining: res.Remaining}
-	return waiting.Outcome{Refusal: held, Delay: delay, Stray: res.Stray}, nil
+	return waiting.Outcome{Refusal: held, Delay: delay, InDoubt: res.InDoubt}, nil
 }
 
 // RefusesFor implements [locker.Refuser].

@@ -75,17 +75,17 @@ func (r *Redlock) InspectsFor(i locker.Inspector) bool { return i == locker.Insp
 
 // Break implements [locker.Breaker]. A connected holder is notified at once.
 func (b *Backend) Break(ctx context.Context, held locker.Holding) error {
-	stray := false
+	inDoubt := false
 	return b.administer(ctx, "break", held.Key, func(ctx context.Context) error {
 		if err := backend.CheckBreak(held); err != nil {
 			return err
 		}
 		res, err := b.do(ctx, b.core.store.Break(held.Key, "", held.Token).Declare(held.ID))
-		stray = stray || res.Stray
+		inDoubt = inDoubt || res.InDoubt
 		switch {
 		case err != nil || res.Status == script.OK:
 			return err
-		case stray:
+		case inDoubt:
 			return errors.New("the grant has ended, but a reply was lost, so it is unknown whether this call ended it")
 		}
 		return locker.ErrLost

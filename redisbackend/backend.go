@@ -54,10 +54,10 @@ type Options struct {
 
 // Backend is a [locker.Locker] on one Redis server, a primary that Sentinels watch, or a cluster.
 type Backend struct {
-	core   *core
-	router topology.Router
-	hub    *notify.Hub
-	strays *backend.Finished // failed requests of which a copy may still be in flight
+	core    *core
+	router  topology.Router
+	hub     *notify.Hub
+	inDoubt *backend.Finished // failed requests of which a copy may still be in flight
 
 	received *backend.Received
 }
@@ -119,7 +119,7 @@ func newBackend(ctx context.Context, opts Options, connect func() (topology.Rout
 		return res.ID != id, res.Err
 	}
 	hub := notify.NewHub(c.gate, router, c.store.Channel(), isLost)
-	b := &Backend{strays: new(backend.Finished), received: new(backend.Received), core: c, router: router, hub: hub}
+	b := &Backend{inDoubt: new(backend.Finished), received: new(backend.Received), core: c, router: router, hub: hub}
 	c.trackOutages(b.inspect, failover.Automatic)
 	return b, nil
 }

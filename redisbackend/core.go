@@ -176,7 +176,7 @@ type grant struct {
 	owner    *core
 	claim    *redlock.Claim // nil for a Backend
 	shared   bool           // it is a reader
-	stray    bool           // a copy of the request may still be in flight
+	inDoubt  bool           // a copy of the request may still be in flight
 	released atomic.Bool    // a Release has succeeded
 }
 

@@ -20,7 +20,7 @@ func (b *Backend) Release(ctx context.Context, lease locker.Lease) error {
 		kind := script.ReleasePlain
 		if withdrawal {
 			kind = script.Withdraw
-		} else if g.stray {
+		} else if g.inDoubt {
 			kind = script.ReleaseLate
 		}
 		release := b.core.store.Release
@@ -29,7 +29,7 @@ func (b *Backend) Release(ctx context.Context, lease locker.Lease) error {
 		}
 		res, err := b.do(ctx, release(lease.Key, lease.ID, kind))
 		switch {
-		case res.Status == script.Full && b.strays.Has(lease.ID):
+		case res.Status == script.Full && b.inDoubt.Has(lease.ID):
 			return errNotWithdrawn
 		case res.Status == script.Lost:
 			return locker.ErrLost

@@ -105,7 +105,7 @@ func (g *Group) Break(ctx context.Context, held locker.Holding) error {
 	replied, broken := 0, 0
 	for r := range rd.replies(ctx) {
 		replied++
-		if r.Status == script.OK || r.Stray {
+		if r.Status == script.OK || r.InDoubt {
 			broken++
 			if broken == g.quorum {
 				rd.decided()

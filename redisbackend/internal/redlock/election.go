@@ -86,7 +86,7 @@ func (e *election) count(r *reply) {
 		b.token = max(b.token, r.Token)
 		return
 	}
-	b.open = r.Status == script.OK || r.Stray
+	b.open = r.Status == script.OK || r.InDoubt
 	switch r.Status {
 	case script.OK:
 		b.token = r.Token
@@ -152,7 +152,7 @@ func (e *election) unsettled() []*server {
 		b := &e.ballots[r.from.index]
 		onlyRequest := !r.raised && !b.retried // then its failure alone says whether there is a vote
 		if onlyRequest {
-			b.open = r.Stray
+			b.open = r.InDoubt
 		}
 	}
 	return slices.DeleteFunc(slices.Clone(e.group.servers), func(s *server) bool { return !e.ballots[s.index].open })

@@ -112,7 +112,7 @@ func (c *cluster) Do(ctx context.Context, calls ...script.Call) []transport.Resu
 		redirected := hops[:0]
 		for _, h := range hops {
 			res := h.request.Wait()
-			res.Stray = res.Stray || results[h.index].Stray
+			res.InDoubt = res.InDoubt || results[h.index].InDoubt
 			if c.redirect(&h, res.Err) {
 				redirected = append(redirected, h)
 				res.Err = errRedirects // the result if it has no hops left

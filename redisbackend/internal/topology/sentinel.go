@@ -279,7 +279,7 @@ func repeatOn(ctx context.Context, successor *transport.Node, calls []script.Cal
 	}
 	for i, request := range repeats {
 		res := request.Wait()
-		res.Stray = res.Stray || results[i].Stray
+		res.InDoubt = res.InDoubt || results[i].InDoubt
 		results[i] = res
 	}
 }

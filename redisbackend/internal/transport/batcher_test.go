@@ -133,7 +133,7 @@ func TestRenewalsGoFirstAndCanceledCallsNotAtAll(t *testing.T) {
 		s.call(t.Context(), script.Release)
 		s.call(t.Context(), script.Renewal)
 		cancel()
-		if !sent.Wait().Stray || unsent.Wait().Stray {
+		if !sent.Wait().InDoubt || unsent.Wait().InDoubt {
 			t.Error("only the call that was sent has an unknown outcome")
 		}
 		s.answer()
@@ -160,7 +160,7 @@ func TestQueueKeepsNothingAbandonedOrOld(t *testing.T) {
 		if left > 0 {
 			t.Errorf("%d abandoned calls are still queued", left)
 		}
-		if res := patient.Wait(); !errors.Is(res.Err, ErrTimeout) || res.Stray || time.Since(s.began) != Timeout+stallTimeout {
+		if res := patient.Wait(); !errors.Is(res.Err, ErrTimeout) || res.InDoubt || time.Since(s.began) != Timeout+stallTimeout {
 			t.Errorf("got %+v after %v", res, time.Since(s.began))
 		}
 	})
@@ -175,7 +175,7 @@ func TestConnectingOutlivesTheCall(t *testing.T) {
 		}
 		ctx, cancel := context.WithTimeout(t.Context(), 2*time.Second)
 		defer cancel()
-		if res := s.call(ctx, script.Normal).Wait(); !errors.Is(res.Err, context.DeadlineExceeded) || res.Stray {
+		if res := s.call(ctx, script.Normal).Wait(); !errors.Is(res.Err, context.DeadlineExceeded) || res.InDoubt {
 			t.Errorf("got %+v", res)
 		}
 		time.Sleep(2 * time.Second)

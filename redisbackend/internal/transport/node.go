@@ -105,9 +105,9 @@ type Result struct {
 	script.Reply
 	Err  error
 	Sent time.Time // just before the call was last sent
-	// Stray means that a copy of the call has an unknown outcome: it may have run, or may yet run.
+	// InDoubt means that a copy of the call has an unknown outcome: it may have run, or may yet run.
 	// A call that failed without it has changed nothing.
-	Stray bool
+	InDoubt bool
 }
 
 // Start queues calls. They are not sent once ctx has ended.

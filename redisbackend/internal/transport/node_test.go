@@ -37,7 +37,7 @@ func TestRestartIsQuiet(t *testing.T) {
 		}
 		for range 5 {
 			// Nothing is written to a connection that the server has closed.
-			if res := n.Do(t.Context(), store.Inspect("k"))[0]; !errors.Is(res.Err, step.want) || res.Stray {
+			if res := n.Do(t.Context(), store.Inspect("k"))[0]; !errors.Is(res.Err, step.want) || res.InDoubt {
 				t.Errorf("got %+v, want %v", res, step.want)
 			}
 		}

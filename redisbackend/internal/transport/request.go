@@ -52,7 +52,7 @@ func (r *Request) Wait() Result {
 		res = r.result
 	default:
 		r.queue.mu.Lock()
-		res = Result{Err: errClosed, Stray: r.taken || r.result.Stray} // it is not taken from now on
+		res = Result{Err: errClosed, InDoubt: r.taken || r.result.InDoubt} // it is not taken from now on
 		r.queue.mu.Unlock()
 	}
 	if res.Err != nil && Ended(r.ctx) != nil {

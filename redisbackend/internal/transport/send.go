@@ -144,7 +144,7 @@ func (c *conn) roundTrip(ctx context.Context, batch []*Request) {
 			err = batchErr // a hook failed the pipeline without marking its commands
 		}
 		for i, r := range cmd.requests {
-			res := Result{Err: err, Sent: sent, Stray: r.result.Stray}
+			res := Result{Err: err, Sent: sent, InDoubt: r.result.InDoubt}
 			if err == nil {
 				res.Reply, res.Err = script.ParseReply(value, i)
 			}
@@ -152,10 +152,10 @@ func (c *conn) roundTrip(ctx context.Context, batch []*Request) {
 			needsReplicas := r.call.NeedsReplicas && res.Status == script.OK
 			switch {
 			case mayHaveRun:
-				res.Stray = true
+				res.InDoubt = true
 			case needsReplicas && waitErr != nil:
 				res.Err = waitErr
-				res.Stray = true
+				res.InDoubt = true
 			}
 			r.result = res
 			r.grouped = len(cmd.requests) > 1

@@ -55,7 +55,7 @@ type Outcome struct {
 	Lease   locker.Lease
 	Refusal error         // why the lock was not granted; nil if it was
 	Delay   time.Duration // until the next poll
-	Stray   bool          // a copy of the request has an unknown outcome; also set with an error
+	InDoubt bool          // a copy of the request has an unknown outcome; also set with an error
 }
 
 // Delay returns the time until a waiter's next poll. No event announces the end of a lease, so the
@@ -79,7 +79,7 @@ type Loop struct {
 
 	refusal error // from the latest reply
 	failure error // of the latest poll
-	stray   bool  // a poll has had an unknown outcome
+	inDoubt bool  // a poll has had an unknown outcome
 }
 
 // Run polls until the lock is granted, ctx ends or the server fails.
@@ -121,7 +121,7 @@ func (l *Loop) Run(ctx context.Context) (Outcome, error) {
 
 // finalRefusal returns the error for a request that was refused and does not wait.
 func finalRefusal(out Outcome) error {
-	if out.Stray { // callers do not withdraw after a plain ErrHeld
+	if out.InDoubt { // callers do not withdraw after a plain ErrHeld
 		return fmt.Errorf("%w, and an earlier copy of the request may still arrive", out.Refusal)
 	}
 	return out.Refusal
@@ -155,8 +155,8 @@ func (l *Loop) poll(ctx context.Context, timeout time.Duration) (Outcome, error)
 		err = fmt.Errorf("%w of %v", transport.ErrTimeout, timeout)
 	}
 	outage.Note(ctx, sent, err)
-	l.stray = l.stray || out.Stray
-	out.Stray = l.stray
+	l.inDoubt = l.inDoubt || out.InDoubt
+	out.InDoubt = l.inDoubt
 	return out, err
 }
 

@@ -106,8 +106,8 @@ func TestFirstWaiterNeedsAFreeKey(t *testing.T) {
 	}
 }
 
-// wantNotice checks that the call tells the request, which listens on f's channel, of its loss.
-func (f fixture) wantNotice(id string, call script.Call) {
+// wantNotification checks that the call tells the request, which listens on f's channel, of its loss.
+func (f fixture) wantNotification(id string, call script.Call) {
 	f.t.Helper()
 	ctx := f.t.Context()
 	events := f.client.Subscribe(ctx, f.Channel())
@@ -133,7 +133,7 @@ func (f fixture) otherProcess() *script.Store {
 func TestBreakPublishesTheLoss(t *testing.T) {
 	eachMode(t, func(f fixture, m mode) {
 		token := f.expect(script.OK, m.grant(vote("holder"))).Token
-		f.wantNotice("holder", f.otherProcess().Break("k", "", token))
+		f.wantNotification("holder", f.otherProcess().Break("k", "", token))
 	})
 }
 
@@ -144,7 +144,7 @@ func TestRevocationPublishesTheLoss(t *testing.T) {
 	token := f.expect(script.OK, other.Acquire(vote("sender").Request, script.Once)).Token
 	f.expect(script.OK, f.Transfer(locker.Lease{ID: "sender", Token: token}, vote("receiver").Request, 0))
 	from := locker.Lease{ID: "receiver", Token: token, State: backend.Revocation{}}
-	f.wantNotice("receiver", other.Transfer(from, vote("operator").Request, 0))
+	f.wantNotification("receiver", other.Transfer(from, vote("operator").Request, 0))
 }
 
 func TestOnlyCallsOfOneScriptShareIt(t *testing.T) {

@@ -10,15 +10,15 @@ import (
 )
 
 func TestCatchUp(t *testing.T) {
-	for name, c := range map[string]struct{ late, turn, want time.Duration }{
+	for name, c := range map[string]struct{ late, schedDelay, want time.Duration }{
 		"idle":        {},
-		"starved":     {turn: 3 * time.Second, want: 18 * time.Second},
+		"starved":     {schedDelay: 3 * time.Second, want: 18 * time.Second},
 		"brief pause": {late: Silence / 4, want: Silence / 4},
 		"long pause":  {late: time.Minute, want: Silence},
 	} {
 		faketime.Test(t, func(t *testing.T) {
 			began := time.Now()
-			catchUp(began.Add(-c.late), func() { time.Sleep(c.turn) })
+			catchUp(began.Add(-c.late), func() { time.Sleep(c.schedDelay) })
 			if got := time.Since(began); got != c.want {
 				t.Errorf("%s: took %v, want %v", name, got, c.want)
 			}
@@ -26,19 +26,19 @@ func TestCatchUp(t *testing.T) {
 	}
 }
 
-func TestTimeoutLeavesTurnsForTheReply(t *testing.T) {
+func TestTimeoutAllowsForSchedulingDelays(t *testing.T) {
 	const timeout = 10 * time.Second
-	for name, c := range map[string]struct{ turn, parent, want time.Duration }{
+	for name, c := range map[string]struct{ schedDelay, parent, want time.Duration }{
 		"idle":                    {parent: time.Hour, want: timeout},
-		"starved":                 {turn: time.Second, parent: time.Hour, want: 16 * time.Second},
-		"parent ends meanwhile":   {turn: time.Second, parent: 12 * time.Second, want: 12 * time.Second},
-		"parent ends before that": {turn: time.Second, parent: time.Second, want: time.Second},
+		"starved":                 {schedDelay: time.Second, parent: time.Hour, want: 16 * time.Second},
+		"parent ends meanwhile":   {schedDelay: time.Second, parent: 12 * time.Second, want: 12 * time.Second},
+		"parent ends before that": {schedDelay: time.Second, parent: time.Second, want: time.Second},
 	} {
 		faketime.Test(t, func(t *testing.T) {
 			began := time.Now()
 			parent, stop := context.WithTimeout(t.Context(), c.parent)
 			defer stop()
-			ctx, cancel := withTimeout(parent, timeout, func() { time.Sleep(c.turn) })
+			ctx, cancel := withTimeout(parent, timeout, func() { time.Sleep(c.schedDelay) })
 			defer cancel()
 			child, cancelChild := context.WithCancel(ctx)
 			defer cancelChild()
@@ -51,7 +51,7 @@ func TestTimeoutLeavesTurnsForTheReply(t *testing.T) {
 					t.Errorf("%s: ended with %v, want a deadline", name, err)
 				}
 			}
-			time.Sleep(time.Minute) // for the remaining turns
+			time.Sleep(time.Minute) // for the remaining yields
 		})
 	}
 }

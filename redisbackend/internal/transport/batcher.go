@@ -211,7 +211,7 @@ func (b *batcher) start(now time.Time) {
 	}
 	b.workers++
 	b.noteSending(now)
-	// A renewal does not wait for company, because a yield lasts until every busy goroutine has had its turn.
+	// A renewal does not wait for company, because a yield lasts until every busy goroutine has run.
 	yield := l != nil && len(b.queues[script.Renewal]) == 0
 	b.gate.Go(func(context.Context) { // it runs, because the gate closes only under mu
 		closeAll(stale)

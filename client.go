@@ -46,10 +46,10 @@ type Client struct {
 	attaching     context.Context    // done once Close has begun or Shutdown has timed out
 	stopAttaching context.CancelFunc // of attaching; called under mu
 
-	mu    sync.Mutex
-	locks map[*Lock]struct{} // locks that are held or not yet cleaned up
-	work  sync.WaitGroup     // what Close waits for: calls, locks and cleanups
-	jobs  sync.WaitGroup     // what only Shutdown waits for: Do, DoAll and Lead, with compensation
+	mu      sync.Mutex
+	locks   map[*Lock]struct{} // locks that are held or not yet cleaned up
+	work    sync.WaitGroup     // what Close waits for: calls, locks and cleanups
+	doCalls sync.WaitGroup     // what only Shutdown waits for: Do, DoAll and Lead, with compensation
 }
 
 // New returns a Client that uses l. The options become the defaults for its calls. Closing the

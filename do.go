@@ -73,10 +73,10 @@ func (c *Client) do(
 	if err != nil {
 		return &Error{Op: "do", Key: key, Err: err}
 	}
-	if err := c.begin(&c.jobs); err != nil {
+	if err := c.begin(&c.doCalls); err != nil {
 		return &Error{Op: "acquire", Key: key, Err: err}
 	}
-	defer c.jobs.Done()
+	defer c.doCalls.Done()
 	lock, err := obtain(s)
 	if err != nil {
 		return err

@@ -40,12 +40,12 @@ func (c *Client) DoAll(ctx context.Context, keys []string, work func(ctx context
 	case len(keys) == 0 || len(keys) > MaxKeys:
 		err = fmt.Errorf("got %d keys: the limit is 1 to %d", len(keys), MaxKeys)
 	default:
-		err = c.begin(&c.jobs)
+		err = c.begin(&c.doCalls)
 	}
 	if err != nil {
 		return &Error{Op: "do", Err: err}
 	}
-	defer c.jobs.Done()
+	defer c.doCalls.Done()
 	for _, key := range keys {
 		if err := s.validateKey(key); err != nil {
 			return &Error{Op: "do", Key: key, Err: err}

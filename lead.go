@@ -32,12 +32,12 @@ func (c *Client) Lead(ctx context.Context, key string, fn func(ctx context.Conte
 		err = c.checkLead(ctx, key, fn, s)
 	}
 	if err == nil {
-		err = c.begin(&c.jobs)
+		err = c.begin(&c.doCalls)
 	}
 	if err != nil {
 		return &Error{Op: "lead", Key: key, Err: err}
 	}
-	defer c.jobs.Done()
+	defer c.doCalls.Done()
 
 	unlimited := *s
 	unlimited.wait = 0

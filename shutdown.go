@@ -27,7 +27,7 @@ func (c *Client) Shutdown(ctx context.Context) error {
 	}
 	closed := make(chan error, 1)
 	go func() {
-		c.jobs.Wait()
+		c.doCalls.Wait()
 		c.work.Wait()
 		closed <- c.Close()
 	}()

@@ -9,7 +9,7 @@ import (
 
 	"github.com/google/uuid"
 
-	"github.com/locker/locker/internal/backlog"
+	"github.com/locker/locker/internal/hint"
 	"github.com/locker/locker/internal/pace"
 )
 
@@ -134,9 +134,9 @@ func (c *Client) attempt(ctx, wait context.Context, name string, slot int, s *se
 	sent := time.Now()
 	before := c.clock.Now()
 	queued := func() []time.Time { return c.queue.deadlines(key) }
-	call := backlog.WithCaller(backlog.With(wait, queued), ctx)
+	call := hint.WithCaller(hint.WithBacklog(wait, queued), ctx)
 	if s.hasWait() || s.campaigns {
-		call = pace.Persist(call)
+		call = hint.MarkPersistent(call)
 	}
 	lease, err := c.locker.Acquire(call, req)
 	granted := err == nil

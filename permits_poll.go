@@ -4,8 +4,8 @@ import (
 	"context"
 	"time"
 
+	"github.com/locker/locker/internal/hint"
 	"github.com/locker/locker/internal/pace"
-	"github.com/locker/locker/internal/polling"
 )
 
 const (
@@ -61,7 +61,7 @@ func (sem *semaphore) poll(ctx context.Context) {
 		case first || lastLook: // a refusal may rest on these, so they must ask the server
 			skipped = sem.pollRounds(ctx, sem.client.inspectionRounds(slots))
 		case !confirms: // the backend may reply from a watch
-			skipped = sem.pollRounds(polling.Mark(ctx), sem.client.inspectionRounds(slots))
+			skipped = sem.pollRounds(hint.MarkPoll(ctx), sem.client.inspectionRounds(slots))
 		}
 		if confirms {
 			sem.confirm(slots)

@@ -6,7 +6,7 @@ import (
 	"fmt"
 	"time"
 
-	"github.com/locker/locker/internal/backlog"
+	"github.com/locker/locker/internal/hint"
 	"github.com/locker/locker/internal/pace"
 )
 
@@ -81,7 +81,7 @@ func (l *Lock) endOnce(wait context.Context, work error, dispose func() error) e
 // giveUp disposes of the lease of a lock in stateReleasing. It keeps the lease for the minimum hold,
 // or else releases it at the server.
 func (l *Lock) giveUp(ctx context.Context, minHold time.Duration) error {
-	ctx = backlog.WithCaller(context.WithoutCancel(ctx), ctx)
+	ctx = hint.WithCaller(context.WithoutCancel(ctx), ctx)
 	tries := l.settings.newAttempts(0, time.Until(l.lastDeadline()))
 	err := l.stopRenewals(tries.retryUntil)
 	renewalsStopped := err == nil
@@ -106,7 +106,7 @@ func (l *Lock) giveUp(ctx context.Context, minHold time.Duration) error {
 	l.leaveQueue()
 	l.mu.Unlock()
 	if l.settings.permits > 1 { // a permit is offered to the next caller only after its release
-		ctx = backlog.With(ctx, func() []time.Time { return l.client.semaphores.deadlines(l) })
+		ctx = hint.WithBacklog(ctx, func() []time.Time { return l.client.semaphores.deadlines(l) })
 	}
 	err = l.client.repeatRelease(ctx, l.lease, &tries, l.settings)
 	l.forget()

@@ -5,7 +5,7 @@ import (
 	"errors"
 	"time"
 
-	"github.com/locker/locker/internal/backlog"
+	"github.com/locker/locker/internal/hint"
 )
 
 // A withdrawal undoes a request whose outcome is unknown. It is a release that nobody waits for, and has
@@ -44,7 +44,7 @@ func (w *withdrawal) begin(ctx context.Context) {
 
 // resume makes the remaining attempts, until the Client closes.
 func (w *withdrawal) resume(ctx context.Context) {
-	open := within(backlog.MarkOverdue(ctx), w.client.ctx, 0)
+	open := within(hint.MarkOverdue(ctx), w.client.ctx, 0)
 	defer open.end()
 	err := w.client.repeatRelease(open, w.lease, &w.tries, w.settings)
 	if errors.Is(err, context.Canceled) { // which says nothing about the server

@@ -10,7 +10,7 @@ import (
 
 	"github.com/locker/locker"
 	"github.com/locker/locker/internal/backend"
-	"github.com/locker/locker/internal/polling"
+	"github.com/locker/locker/internal/hint"
 )
 
 // Inspect implements [locker.Inspector]. The number of waiters is unknown.
@@ -21,7 +21,7 @@ func (b *Backend) Inspect(ctx context.Context, key string) (h locker.Holding, er
 			h = holding(key, Entry{})
 			return nil
 		}
-		isPoll := polling.IsMarked(ctx)
+		isPoll := hint.IsPoll(ctx)
 		if isPoll {
 			if streamed, ok := b.followed(key); ok {
 				h = streamed

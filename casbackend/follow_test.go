@@ -7,7 +7,7 @@ import (
 	"time"
 
 	"github.com/locker/locker"
-	"github.com/locker/locker/internal/polling"
+	"github.com/locker/locker/internal/hint"
 )
 
 const permitPoll = 250 * time.Millisecond
@@ -16,7 +16,7 @@ const permitPoll = 250 * time.Millisecond
 func (f fixture) pollUntilFree(b *Backend, key string) {
 	f.Helper()
 	for ; ; time.Sleep(permitPoll) {
-		h, err := b.Inspect(polling.Mark(f.Context()), key)
+		h, err := b.Inspect(hint.MarkPoll(f.Context()), key)
 		f.want(err, nil)
 		if h.Token == 0 {
 			return
@@ -85,7 +85,7 @@ func TestOnlyPollsTrustAStream(t *testing.T) {
 			return ctx.Err()
 		}})
 		lease := f.acquire(f.rival, "k")
-		_, err := b.Inspect(polling.Mark(f.Context()), "k")
+		_, err := b.Inspect(hint.MarkPoll(f.Context()), "k")
 		f.want(err, nil)
 		f.want(f.rival.Release(f.Context(), lease), nil)
 		if h, err := b.Inspect(f.Context(), "k"); err != nil || h != (locker.Holding{Key: "k", Waiters: -1}) {

@@ -51,12 +51,3 @@ func Jitter(d time.Duration) time.Duration { return Between(d/2, d+d/2) }
 
 // Between returns a random duration from least to most, which must not be less than least.
 func Between(least, most time.Duration) time.Duration { return least + rand.N(most-least+1) }
-
-type persistKey struct{}
-
-// Persist marks the context of a call that is meant to wait an outage out. The backend then stays
-// patient, however long the outage has lasted.
-func Persist(ctx context.Context) context.Context { return context.WithValue(ctx, persistKey{}, true) }
-
-// Persists reports whether ctx is marked with [Persist].
-func Persists(ctx context.Context) bool { return ctx.Value(persistKey{}) != nil }

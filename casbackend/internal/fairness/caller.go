@@ -6,7 +6,7 @@ import (
 	"time"
 
 	"github.com/locker/locker"
-	"github.com/locker/locker/internal/backlog"
+	"github.com/locker/locker/internal/hint"
 )
 
 // A pause must not cost the caller its call. A deadline says in advance how much time there is, but a
@@ -22,7 +22,7 @@ const limitLifetime = time.Hour
 // hasLeft reports whether the caller of a request has given up. A lock's own context does not count,
 // because it always ends before the release.
 func hasLeft(ctx context.Context) bool {
-	caller := backlog.Caller(ctx)
+	caller := hint.Caller(ctx)
 	return caller.Err() != nil && !errors.Is(context.Cause(caller), locker.ErrReleased)
 }
 
@@ -39,7 +39,7 @@ func (c *Call) NoteFailure(ctx context.Context) {
 // hiddenLimit returns how long the caller is assumed to wait, whatever its deadline. It returns false if
 // no pause has recently cost a call for the key, or this caller cannot give up.
 func (p *Policy) hiddenLimit(ctx context.Context, key string) (limit time.Duration, ok bool) {
-	if backlog.Caller(ctx).Done() == nil {
+	if hint.Caller(ctx).Done() == nil {
 		return 0, false
 	}
 	return p.Limits.Get(key)

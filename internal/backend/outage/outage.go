@@ -19,6 +19,7 @@ import (
 
 	"github.com/locker/locker"
 	"github.com/locker/locker/internal/backend"
+	"github.com/locker/locker/internal/hint"
 	"github.com/locker/locker/internal/pace"
 )
 
@@ -73,9 +74,9 @@ type call struct {
 type callKey struct{}
 
 // Do runs a new call. In a known outage it interrupts a call that gets no reply, unless ctx is marked
-// with [pace.Persist].
+// with [hint.MarkPersistent].
 func (t *Tracker) Do(ctx context.Context, run func(context.Context) error) error {
-	if known := t.knownOutage(); known != nil && !pace.Persists(ctx) {
+	if known := t.knownOutage(); known != nil && !hint.IsPersistent(ctx) {
 		return t.doOnce(ctx, known, run)
 	}
 	return run(context.WithValue(ctx, callKey{}, call{tracker: t}))

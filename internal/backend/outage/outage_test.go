@@ -12,6 +12,7 @@ import (
 	"github.com/locker/locker/internal/backend"
 	"github.com/locker/locker/internal/backend/outage"
 	"github.com/locker/locker/internal/faketime"
+	"github.com/locker/locker/internal/hint"
 	"github.com/locker/locker/internal/pace"
 )
 
@@ -71,7 +72,7 @@ func TestOutageIsKnownAfterARoutineEvent(t *testing.T) {
 		if !s.isKnown(t.Context()) {
 			t.Error("it is not known")
 		}
-		if s.isKnown(pace.Persist(t.Context())) {
+		if s.isKnown(hint.MarkPersistent(t.Context())) {
 			t.Error("a call that persists is hurried")
 		}
 	})
@@ -96,7 +97,7 @@ func TestImpatientCallsMakeNoOutageKnown(t *testing.T) {
 		defer calls.Wait()
 		for i := range 200 {
 			calls.Go(func() {
-				ctx, cancel := context.WithTimeout(pace.Persist(t.Context()), 3*time.Second)
+				ctx, cancel := context.WithTimeout(hint.MarkPersistent(t.Context()), 3*time.Second)
 				defer cancel()
 				_ = s.Read(ctx, s.request)
 			})

@@ -19,7 +19,7 @@ const self = "github.com/locker/locker"
 // library, internal/pace and the same tree: packages of this module by path, and other modules by
 // name. An entry that ends in a slash allows a whole tree. The nearest enclosing rule applies.
 var importRules = map[string][]string{
-	".": {"internal/backlog", "internal/clock", "internal/ticket", "internal/locklog", "internal/lockurl", "internal/polling", "internal/recordseq", "internal/renewal", "github.com/google/uuid"},
+	".": {"internal/clock", "internal/hint", "internal/ticket", "internal/locklog", "internal/lockurl", "internal/recordseq", "internal/renewal", "github.com/google/uuid"},
 
 	"internal/pace": {},
 
@@ -27,9 +27,7 @@ var importRules = map[string][]string{
 
 	"internal/lockurl": {},
 
-	"internal/polling": {},
-
-	"internal/backlog": {},
+	"internal/hint": {},
 
 	"internal/locklog": {},
 
@@ -54,10 +52,10 @@ var importRules = map[string][]string{
 
 	"pgbackend": {".", "internal/clock", "internal/backend/", "github.com/jackc/pgx/v5"},
 
-	"casbackend": {".", "internal/backend", "internal/backend/outage", "internal/polling"},
+	"casbackend": {".", "internal/backend", "internal/backend/outage", "internal/hint"},
 
 	// It must not be able to write a lock's record.
-	"casbackend/internal/fairness": {".", "casbackend/internal/recent", "internal/backlog"},
+	"casbackend/internal/fairness": {".", "casbackend/internal/recent", "internal/hint"},
 
 	"kubebackend": {".", "internal/clock", "internal/backend/", "casbackend"},
 
@@ -66,7 +64,7 @@ var importRules = map[string][]string{
 	"sqlbackend/mysql":    {".", "internal/backend/", "sqlbackend", "sqlbackend/internal/", "github.com/go-sql-driver/mysql"},
 
 	// It must not know what a statement reads or writes.
-	"sqlbackend/internal/pool": {".", "internal/backend/", "internal/backlog", "sqlbackend/internal/dberr"},
+	"sqlbackend/internal/pool": {".", "internal/backend/", "internal/hint", "sqlbackend/internal/dberr"},
 
 	"conformance": {".", "internal/clock", "internal/shellword", "github.com/anishathalye/porcupine", "github.com/google/uuid", "golang.org/x/sys"},
 
@@ -80,7 +78,7 @@ var importRules = map[string][]string{
 
 	"internal/test/witness": {"."},
 
-	"internal/backend": {".", "internal/clock"},
+	"internal/backend": {".", "internal/clock", "internal/hint"},
 
 	"internal/backend/pgurl": {".", "internal/backend/", "github.com/jackc/pgx/v5"},
 

@@ -10,7 +10,7 @@ import (
 	"github.com/locker/locker"
 	"github.com/locker/locker/internal/backend"
 	"github.com/locker/locker/internal/backend/outage"
-	"github.com/locker/locker/internal/pace"
+	"github.com/locker/locker/internal/hint"
 	"github.com/locker/locker/internal/servertest"
 	"github.com/locker/locker/redisbackend/internal/script"
 )
@@ -104,7 +104,7 @@ func TestReplyAfterTheCallerHasLeft(t *testing.T) {
 			n := Borrow(client, Config{Redis: *client.Options()})
 			defer n.Close()
 			tracker := knownOutage(t)
-			_ = tracker.Do(pace.Persist(ctx), func(ctx context.Context) error {
+			_ = tracker.Do(hint.MarkPersistent(ctx), func(ctx context.Context) error {
 				c.send(ctx, n)
 				return nil
 			})

@@ -14,7 +14,7 @@ import (
 	"github.com/locker/locker/internal/backend"
 	"github.com/locker/locker/internal/backend/outage"
 	"github.com/locker/locker/internal/backend/sqlerr"
-	"github.com/locker/locker/internal/backlog"
+	"github.com/locker/locker/internal/hint"
 	"github.com/locker/locker/internal/pace"
 	"github.com/locker/locker/sqlbackend/internal/dberr"
 )
@@ -37,7 +37,7 @@ type Pool struct {
 	idleLimit int // of an owned db
 	// recordPlaces lets writes of records fill only half of the places.
 	recordPlaces *places
-	// overduePlaces admits as many statements marked by backlog.MarkOverdue as there are places. These
+	// overduePlaces admits as many statements marked by hint.MarkOverdue as there are places. These
 	// withdrawals can then use all of an idle pool. But each must read before it writes, so a new call
 	// waits only for that many reads, and for the writes that follow them. Groups need no admission,
 	// because readLimit bounds the writes that follow theirs.
@@ -292,7 +292,7 @@ func (p *Pool) quota(ctx context.Context, priority Priority) *places {
 	switch {
 	case priority == Recording:
 		return p.recordPlaces
-	case backlog.IsOverdue(ctx):
+	case hint.IsOverdue(ctx):
 		return p.overduePlaces
 	}
 	return nil

@@ -3,8 +3,7 @@ package locker
 import (
 	"context"
 
-	"github.com/locker/locker/internal/locklog"
-	"github.com/locker/locker/internal/recordseq"
+	"github.com/locker/locker/internal/lockinfo"
 )
 
 // Context returns a context that is canceled with [Lock.Done]; [context.Cause] then returns the
@@ -51,12 +50,12 @@ func (c *lockContext) Value(key any) any {
 	switch key {
 	case lockContextKey{}:
 		return c
-	case locklog.Key{}:
+	case lockinfo.LoggerKey{}:
 		return c.lock.settings.logger
-	case locklog.CauseKey{}:
+	case lockinfo.CauseKey{}:
 		return c.lock.expiryCause()
-	case recordseq.Key{}:
-		return recordseq.History{Last: &c.lock.jobSeq, Attached: c.lock.attached}
+	case lockinfo.HistoryKey{}:
+		return lockinfo.History{Last: &c.lock.jobSeq, Attached: c.lock.attached}
 	}
 	return c.Context.Value(key)
 }

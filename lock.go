@@ -23,7 +23,7 @@ type Lock struct {
 	ctx      context.Context         // canceled when the lock ends or Shutdown times out
 	cancel   context.CancelCauseFunc // cancels ctx
 	entry    renewal.Entry[*Lock]    // belongs to the Client's scheduler
-	jobSeq   atomic.Uint64           // belongs to package job; see recordseq.History
+	jobSeq   atomic.Uint64           // belongs to package job; see lockinfo.History
 
 	// mu guards the fields below. Once the lock has ended, only the goroutine that disposes of the
 	// lease changes it, so that goroutine reads it without mu.

@@ -8,7 +8,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/locker/locker/internal/locklog"
+	"github.com/locker/locker/internal/lockinfo"
 	"github.com/locker/locker/internal/shellword"
 )
 
@@ -38,7 +38,7 @@ func (w warning) log(ctx context.Context, key string) {
 	add("check", w.check)
 	add("schedule", w.schedule)
 	add("flags", w.backfill)
-	locklog.From(ctx).LogAttrs(ctx, slog.LevelWarn, w.message, attrs...)
+	lockinfo.Logger(ctx).LogAttrs(ctx, slog.LevelWarn, w.message, attrs...)
 }
 
 // These end the message of a warning that has flags. After "--", the flags would go to the job.

@@ -8,7 +8,7 @@ import (
 	"time"
 
 	"github.com/locker/locker"
-	"github.com/locker/locker/internal/locklog"
+	"github.com/locker/locker/internal/lockinfo"
 	"github.com/locker/locker/internal/pace"
 )
 
@@ -63,7 +63,7 @@ func (r *runner) retry(ctx context.Context, access func(context.Context) error) 
 		}
 		outage = err
 		if mayWarn && sent.After(routineUntil(err, began, expiry)) {
-			locklog.From(ctx).WarnContext(ctx, "the job has succeeded, but that cannot be recorded yet; "+
+			lockinfo.Logger(ctx).WarnContext(ctx, "the job has succeeded, but that cannot be recorded yet; "+
 				"the key stays locked during the retries, and the job may run again if they end", "key", r.job.Key, "error", err)
 			mayWarn = false
 		}

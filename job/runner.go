@@ -9,7 +9,7 @@ import (
 	"time"
 
 	"github.com/locker/locker"
-	"github.com/locker/locker/internal/recordseq"
+	"github.com/locker/locker/internal/lockinfo"
 )
 
 // runner performs one call of a job. It claims the record, writes it before the work, and writes it
@@ -23,9 +23,9 @@ type runner struct {
 	succeeded bool // a success has been recorded
 	skipped   bool // the period was not admitted
 
-	history      recordseq.History // of lock
-	barrier      *locker.Record    // must be written before anything else; see prepareWrites
-	endedAtClaim error             // why the lock had ended when the claim returned, if it had
+	history      lockinfo.History // of lock
+	barrier      *locker.Record   // must be written before anything else; see prepareWrites
+	endedAtClaim error            // why the lock had ended when the claim returned, if it had
 
 	mu       sync.Mutex // guards the rest while Recover or Work runs
 	state    state

@@ -4,7 +4,7 @@ import (
 	"context"
 
 	"github.com/locker/locker"
-	"github.com/locker/locker/internal/recordseq"
+	"github.com/locker/locker/internal/lockinfo"
 )
 
 // The fence cannot tell apart the calls that have one token, so their sequence numbers must. The
@@ -21,7 +21,7 @@ const (
 // startSequence numbers the call's writes after those of all earlier calls with its token. Stored is
 // the number that the claim has returned with r.state.
 func (r *runner) startSequence(stored uint64) error {
-	r.history = recordseq.From(r.lock.Context())
+	r.history = lockinfo.RecordHistory(r.lock)
 	sent := r.history.Last.Load()
 	switch last := r.state.Last; {
 	case r.history.Attached && sent == 0:

@@ -9,7 +9,7 @@ import (
 
 	"github.com/locker/locker"
 	"github.com/locker/locker/internal/command/supervise"
-	"github.com/locker/locker/internal/locklog"
+	"github.com/locker/locker/internal/lockinfo"
 )
 
 // childExit describes how the child ended.
@@ -31,7 +31,7 @@ type expiringLock struct {
 func (j *job) expiryCause(key string) string {
 	for _, lock := range j.locks {
 		if lock.Key() == key {
-			return locklog.ExpiryCause(lock.Context())
+			return lockinfo.ExpiryCause(lock)
 		}
 	}
 	return ""
@@ -95,7 +95,7 @@ func (j *job) watchLocks(ctx context.Context, stop chan<- time.Duration) (expiri
 				killAt = never
 			}
 		case lock := <-j.expiring:
-			cause := locklog.ExpiryCause(lock.Context())
+			cause := lockinfo.ExpiryCause(lock)
 			if send(j.grace + j.grace/10) { // the lock expires first, unless renewals recover
 				expiring = cmp.Or(expiring, expiringLock{lock: lock, cause: cause})
 			}

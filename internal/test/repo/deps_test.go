@@ -19,7 +19,7 @@ const self = "github.com/locker/locker"
 // library, internal/pace and the same tree: packages of this module by path, and other modules by
 // name. An entry that ends in a slash allows a whole tree. The nearest enclosing rule applies.
 var importRules = map[string][]string{
-	".": {"internal/clock", "internal/hint", "internal/ticket", "internal/locklog", "internal/lockurl", "internal/recordseq", "internal/renewal", "github.com/google/uuid"},
+	".": {"internal/clock", "internal/hint", "internal/ticket", "internal/lockinfo", "internal/lockurl", "internal/renewal", "github.com/google/uuid"},
 
 	"internal/pace": {},
 
@@ -29,15 +29,13 @@ var importRules = map[string][]string{
 
 	"internal/hint": {},
 
-	"internal/locklog": {},
-
-	"internal/recordseq": {},
+	"internal/lockinfo": {},
 
 	"internal/ticket": {},
 
 	"internal/shellword": {},
 
-	"job": {".", "internal/locklog", "internal/recordseq", "internal/shellword"},
+	"job": {".", "internal/lockinfo", "internal/shellword"},
 
 	"membackend": {".", "internal/clock", "internal/backend/"},
 
@@ -98,7 +96,7 @@ var importRules = map[string][]string{
 
 	"internal/command": {
 		".", "job", "internal/clock", "conformance", "membackend", "filebackend", "redisbackend", "etcdbackend", "pgbackend",
-		"kubebackend", "sqlbackend/", "internal/backend/", "internal/lockurl", "internal/locklog", "internal/shellword", "internal/ticket", "golang.org/x/sys", "github.com/urfave/cli/v3",
+		"kubebackend", "sqlbackend/", "internal/backend/", "internal/lockurl", "internal/lockinfo", "internal/shellword", "internal/ticket", "golang.org/x/sys", "github.com/urfave/cli/v3",
 		"github.com/redis/go-redis/v9", "google.golang.org/grpc",
 	},
 

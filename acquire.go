@@ -163,7 +163,7 @@ func (c *Client) attempt(ctx, wait context.Context, name string, slot int, s *se
 	if admitted {
 		backendGaveUp := silent && wait.Err() == nil
 		if backendGaveUp {
-			c.queue.disperse(key)
+			c.queue.wakeAll(key)
 		} else {
 			c.queue.pass(key)
 		}

@@ -37,7 +37,7 @@ func (c *Client) awaitPermit(ctx, wait context.Context, key string, s *settings)
 		}
 		hung := errors.Is(err, ErrUnavailable) && time.Since(sent) > pace.Silence
 		if hung {
-			sem.disperse()
+			sem.wakeAll()
 		}
 		return nil, err
 	}
@@ -158,10 +158,10 @@ type semaphore struct {
 	demand      chan struct{}      // tells it that a waiter may have no offer
 	pollNow     chan struct{}      // tells it that a wait is about to end
 
-	lookedAt    time.Time     // when the latest poll began that cannot overlook a free slot
-	heldAt      time.Time     // when a slot was last found held
-	roundTrip   time.Duration // how long the latest inspection or attempt took that found one held
-	dispersedAt time.Time     // when disperse last took effect
+	lookedAt  time.Time     // when the latest poll began that cannot overlook a free slot
+	heldAt    time.Time     // when a slot was last found held
+	roundTrip time.Duration // how long the latest inspection or attempt took that found one held
+	wokeAllAt time.Time     // when wakeAll last took effect
 }
 
 // permitWaiter is one call of awaitPermit.
@@ -396,15 +396,15 @@ func (sem *semaphore) foundHeld(took time.Duration) {
 	sem.roundTrip = took
 }
 
-// disperse gives every waiter a slot to try. It is used when the server hangs, so that they time out
+// wakeAll gives every waiter a slot to try. It is used when the server hangs, so that they time out
 // in parallel instead of one after another.
-func (sem *semaphore) disperse() {
+func (sem *semaphore) wakeAll() {
 	sem.mu.Lock()
 	defer sem.mu.Unlock()
-	if time.Since(sem.dispersedAt) < pace.Silence {
+	if time.Since(sem.wokeAllAt) < pace.Silence {
 		return // the waiters of the last call are failing together
 	}
-	sem.dispersedAt = time.Now()
+	sem.wokeAllAt = time.Now()
 	for e := sem.waiters.Front(); e != nil; e = e.Next() {
 		if w := e.Value.(*permitWaiter); w.offer == noSlot {
 			w.offer = rand.IntN(sem.permits)

@@ -41,7 +41,7 @@ type line struct {
 type waiter struct {
 	called   chan struct{} // closed when the wait is over
 	shared   bool          // the waiter is a reader
-	admitted bool          // the waiter was admitted; false after disperse
+	admitted bool          // the waiter was admitted; false after wakeAll
 
 	deadline time.Time // of its wait; zero if it has none
 }
@@ -80,7 +80,7 @@ func (l *line) findHolder(match func(*Lock) bool) *Lock {
 // anyLock matches every lock in findHolder and holderOf.
 func anyLock(*Lock) bool { return true }
 
-// take waits for admission or until ctx is done. After disperse it returns false and no error, and the
+// take waits for admission or until ctx is done. After wakeAll it returns false and no error, and the
 // caller proceeds without admission.
 func (q *queue) take(ctx context.Context, key string, shared bool) (admitted bool, err error) {
 	q.mu.Lock()
@@ -263,9 +263,9 @@ func (q *queue) pass(key string) {
 	q.advance(key, l)
 }
 
-// disperse is like pass, but wakes all waiters. It is used when the server hangs, so that they time
+// wakeAll is like pass, but wakes all waiters. It is used when the server hangs, so that they time
 // out in parallel instead of one after another.
-func (q *queue) disperse(key string) {
+func (q *queue) wakeAll(key string) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	l := q.lines[key]

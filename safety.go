@@ -90,7 +90,7 @@ package locker
 //
 //   - A permit is an exclusive lock on one of the caller's n slots, of which the first is the key
 //     itself. Inspections and offers only choose which of them to request. Checks:
-//     TestDispersedWaitersStayWithinTheirSlots, TestWaiterIsNotOfferedASlotBeyondItsPermits,
+//     TestWokenWaitersStayWithinTheirSlots, TestWaiterIsNotOfferedASlotBeyondItsPermits,
 //     TestTicketBeyondThePermitsIsRefused, TestBadOptions.
 //   - DoAll starts the work only if it has every key, and has lost none while it waited. The loss of
 //     any one cancels the work. Checks: TestDoAllDoesNotStartWithALostLock, TestDoAllTakesAllOrNone,

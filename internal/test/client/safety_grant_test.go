@@ -206,7 +206,7 @@ func TestLocalWaiterAwaitsTheEndOfARevokedLock(t *testing.T) {
 	})
 }
 
-func TestDispersedWaitersStayWithinTheirSlots(t *testing.T) {
+func TestWokenWaitersStayWithinTheirSlots(t *testing.T) {
 	bubble(t, func(t *testing.T) {
 		const waiters = 64
 		s, c := setup(t, locker.WithPermits(2))

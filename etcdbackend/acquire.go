@@ -50,7 +50,7 @@ func (b *Backend) acquire(ctx context.Context, r *request, noWait bool) error {
 		return nil
 	}
 	if r.Lost != nil {
-		b.startNotices()
+		b.startMarkerWatch()
 	}
 	err := b.contend(ctx, r, noWait)
 	switch {

@@ -36,7 +36,7 @@ func (b *Backend) Inspect(ctx context.Context, key string) (h locker.Holding, er
 }
 
 // isValid reports whether key can name a lock. The empty key, or one with a NUL, would address
-// records and notices.
+// records and markers.
 func isValid(key string) bool { return backend.CheckKey(key) == nil }
 
 // InspectsFor implements [locker.BatchInspector].
@@ -150,19 +150,19 @@ func (b *Backend) Break(ctx context.Context, held locker.Holding) error {
 	})
 }
 
-// startNotices starts watchNotices, unless it is running.
-func (b *Backend) startNotices() {
-	b.noticesOnce.Do(func() { b.gate.Go(b.watchNotices) })
+// startMarkerWatch starts watchMarkers, unless it is running.
+func (b *Backend) startMarkerWatch() {
+	b.markersOnce.Do(func() { b.gate.Go(b.watchMarkers) })
 }
 
-// watchNotices reports broken locks to their holders until ctx ends. One watch on the notices that
+// watchMarkers reports broken locks to their holders until ctx ends. One watch on the markers that
 // Break leaves is far cheaper than a watch per lock.
-func (b *Backend) watchNotices(ctx context.Context) {
-	prefix := b.queues.NoticePrefix(b.id)
+func (b *Backend) watchMarkers(ctx context.Context) {
+	prefix := b.queues.MarkerPrefix(b.id)
 	b.watcher.Run(ctx, prefix, func(resp clientv3.WatchResponse) (err error) {
 		var ids []string
 		if resp.Created {
-			ids, err = b.queues.Notices(ctx, b.id)
+			ids, err = b.queues.Markers(ctx, b.id)
 		}
 		for _, event := range resp.Events {
 			ids = append(ids, strings.TrimPrefix(string(event.Kv.Key), prefix))

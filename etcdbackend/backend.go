@@ -64,7 +64,7 @@ type Options struct {
 type Backend struct {
 	client      *clientv3.Client
 	closeClient func() error // nil if the client belongs to the caller
-	id          string       // addresses break notices to this Backend
+	id          string       // addresses break markers to this Backend
 	minTTL      time.Duration
 	opened      time.Time
 
@@ -76,7 +76,7 @@ type Backend struct {
 	requests requestTable
 	outages  *outage.Tracker
 
-	noticesOnce, closeOnce sync.Once
+	markersOnce, closeOnce sync.Once
 }
 
 // New returns a Backend that uses client. Closing the Backend leaves the client open. The client

@@ -106,8 +106,8 @@
 //   - A claim of a job's record only raises its fence. A write needs the fence's token, and a sequence
 //     number that is not lower. A deletion is not fenced. Checks: record-fence.
 //
-// A holder whose lock is broken or revoked gets a notice in the same transaction. Its Backend watches
-// for notices, and reads those that it has missed. After a transfer, they go to the latest call.
+// A holder whose lock is broken or revoked gets a break marker in the same transaction. Its Backend watches
+// for markers, and reads those that it has missed. After a transfer, they go to the latest call.
 // Checks: TestReceiverLearnsOfARevocation, TestBreakBeforeWatchesStart,
 // TestRepeatedTransferHasTheLatestSettings.
 //

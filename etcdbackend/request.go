@@ -48,7 +48,7 @@ const (
 //	revoking           held             Release may take a missing entry for its own doing,
 //	lostBeforeRelease  held             unless this is set too; see remove
 //
-// The first two are set without waiting for a running call: givenUp by Release, and ended by a notice,
+// The first two are set without waiting for a running call: givenUp by Release, and ended by a marker,
 // a renewal, or a Transfer to another request. Both final states imply ended.
 type request struct {
 	locker.Request

@@ -38,7 +38,7 @@ func (b *Backend) revoke(ctx context.Context, e queue.Entry, r *request) error {
 // because the move may arrive late, when its sender has gone. So the move is valid only while a short
 // lease, the window, exists, and the interim lease outlasts the window by a TTL.
 //
-// The holder's lease is left for the holder to revoke, because it has the notice.
+// The holder's lease is left for the holder to revoke, because it has the marker.
 func (b *Backend) seize(ctx context.Context, e queue.Entry, r *request) error {
 	window, err := b.leases.Grant(ctx, b.leaseTTL(rpc.Timeout))
 	if err != nil {

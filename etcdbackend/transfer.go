@@ -17,7 +17,7 @@ type transferState struct {
 	moveSent   bool           // a holder's entry may be attached to one of the request's leases
 	superseded []*lease.Lease // of earlier moves, which may have arrived or still may
 
-	// latestLost is the Lost of the latest call, which replaces the request's. A notice reads it without
+	// latestLost is the Lost of the latest call, which replaces the request's. A marker reads it without
 	// locking the request.
 	latestLost atomic.Pointer[func(locker.Reason)]
 }
@@ -50,7 +50,7 @@ func (b *Backend) Transfer(ctx context.Context, from locker.Lease, to locker.Req
 		}
 		r.adopt(to)
 		if to.Lost != nil {
-			b.startNotices()
+			b.startMarkerWatch()
 		}
 		switch err := b.transfer(ctx, from, r); {
 		case errors.Is(err, queue.ErrGone):

@@ -88,14 +88,14 @@ func (s *Store) Page(ctx context.Context, cursor string) (entries []Entry, next 
 	return entries, next, nil
 }
 
-// Break deletes an entry and leaves its owner a notice, which ends with the entry's lease.
+// Break deletes an entry and leaves its owner a break marker, which ends with the entry's lease.
 // It returns [ErrGone] if the entry or that lease no longer exists.
 func (s *Store) Break(ctx context.Context, e Entry) error {
-	notice := s.layout.notices(e.Owner) + e.ID
+	marker := s.layout.markers(e.Owner) + e.ID
 	resp, copies, err := s.commit(ctx, s.conn.Writes, func(txn clientv3.Txn) clientv3.Txn {
 		return txn.If(e.exists()...).
-			Then(clientv3.OpDelete(e.Key), clientv3.OpPut(notice, "", clientv3.WithLease(e.Lease))).
-			Else(clientv3.OpGet(notice))
+			Then(clientv3.OpDelete(e.Key), clientv3.OpPut(marker, "", clientv3.WithLease(e.Lease))).
+			Else(clientv3.OpGet(marker))
 	})
 	switch {
 	case err != nil || resp.Succeeded:
@@ -105,15 +105,15 @@ func (s *Store) Break(ctx context.Context, e Entry) error {
 	case len(keysRead(resp.Responses...)) == 0:
 		return errors.New("the grant has ended, but a reply was lost, so it is unknown whether this call ended it")
 	}
-	return nil // an earlier copy left the notice
+	return nil // an earlier copy left the marker
 }
 
-// NoticePrefix returns the prefix of owner's break notices. A request's ID follows it.
-func (s *Store) NoticePrefix(owner string) string { return s.layout.notices(owner) }
+// MarkerPrefix returns the prefix of owner's break markers. A request's ID follows it.
+func (s *Store) MarkerPrefix(owner string) string { return s.layout.markers(owner) }
 
-// Notices returns the IDs of owner's requests that have a break notice.
-func (s *Store) Notices(ctx context.Context, owner string) (ids []string, err error) {
-	prefix := s.layout.notices(owner)
+// Markers returns the IDs of owner's requests that have a break marker.
+func (s *Store) Markers(ctx context.Context, owner string) (ids []string, err error) {
+	prefix := s.layout.markers(owner)
 	resp, err := s.get(ctx, prefix, clientv3.WithPrefix(), clientv3.WithKeysOnly())
 	if err != nil {
 		return nil, err

@@ -49,16 +49,16 @@ func (l layout) rivals(e Entry) span {
 	return span{queue, clientv3.GetPrefixRangeEnd(queue)}
 }
 
-// notices returns the prefix of a backend's break notices. No lock has the empty name.
-func (l layout) notices(owner string) string { return l.queue("") + owner + separator }
+// markers returns the prefix of a backend's break markers. No lock has the empty name.
+func (l layout) markers(owner string) string { return l.queue("") + owner + separator }
 
-// record returns the two keys of a record. No backend has the empty ID, so they are not notices.
+// record returns the two keys of a record. No backend has the empty ID, so they are not markers.
 func (l layout) record(key string) (fence, value string) {
-	base := l.notices("") + key + separator
+	base := l.markers("") + key + separator
 	return base + "fence", base + "value"
 }
 
-// allQueues returns the range that covers every entry, and no notice or record.
+// allQueues returns the range that covers every entry, and no marker or record.
 func (l layout) allQueues() (from, end string) {
 	return string(l) + "\x01", clientv3.GetPrefixRangeEnd(string(l))
 }
@@ -83,7 +83,7 @@ func (s span) newest(filters ...clientv3.OpOption) clientv3.Op {
 type Value struct {
 	ID     string `json:"id"`
 	Holder string `json:"holder,omitempty"`
-	Owner  string `json:"locker"`          // the backend that receives the break notice
+	Owner  string `json:"locker"`          // the backend that receives the break marker
 	Since  int64  `json:"since,omitempty"` // Unix milliseconds, by the holder's clock
 }
 

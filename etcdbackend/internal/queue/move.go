@@ -19,12 +19,12 @@ func (s *Store) Move(ctx context.Context, e Entry, t *Ticket) error {
 	return s.move(ctx, e, t, t.put())
 }
 
-// Seize is like Move, but also leaves a notice for e's holder, as Break does. It returns [ErrGone] once
+// Seize is like Move, but also leaves a break marker for e's holder, as Break does. It returns [ErrGone] once
 // the lease window has ended, because etcd refuses a transaction that puts a key on a missing lease.
 func (s *Store) Seize(ctx context.Context, e Entry, t *Ticket, window clientv3.LeaseID) error {
-	notice := clientv3.OpPut(s.layout.notices(e.Owner)+e.ID, "", clientv3.WithLease(e.Lease))
-	inTime := clientv3.OpPut(s.layout.notices(t.Owner), "", clientv3.WithLease(window)) // a notice for no request
-	return s.move(ctx, e, t, t.put(), notice, inTime)
+	marker := clientv3.OpPut(s.layout.markers(e.Owner)+e.ID, "", clientv3.WithLease(e.Lease))
+	inTime := clientv3.OpPut(s.layout.markers(t.Owner), "", clientv3.WithLease(window)) // a marker for no request
+	return s.move(ctx, e, t, t.put(), marker, inTime)
 }
 
 func (s *Store) move(ctx context.Context, e Entry, t *Ticket, writes ...clientv3.Op) error {

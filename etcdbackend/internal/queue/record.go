@@ -11,30 +11,31 @@ import (
 	"github.com/locker/locker"
 )
 
-// stampFormat is the value of a record's fence key: its token and its sequence number. They are
+// fenceFormat is the value of a record's fence key: its token and its sequence number. They are
 // padded, because etcd compares values as bytes.
-const stampFormat = "%020d %020d"
+const fenceFormat = "%020d %020d"
 
-// stampBelow compares a fence with a stamp. Like stampFrom, it is false if the key does not exist.
-func stampBelow(fence string, token, seq uint64) clientv3.Cmp {
-	return clientv3.Compare(clientv3.Value(fence), "<", fmt.Sprintf(stampFormat, token, seq))
+// fenceBelow is true if the fence is below this token and sequence number.
+// Like fenceFrom, it is false if the key does not exist.
+func fenceBelow(fence string, token, seq uint64) clientv3.Cmp {
+	return clientv3.Compare(clientv3.Value(fence), "<", fmt.Sprintf(fenceFormat, token, seq))
 }
 
-// stampFrom is true if the fence has this token or a higher one.
-func stampFrom(fence string, token uint64) clientv3.Cmp {
+// fenceFrom is true if the fence has this token or a higher one.
+func fenceFrom(fence string, token uint64) clientv3.Cmp {
 	return clientv3.Compare(clientv3.Value(fence), ">", fmt.Sprintf("%020d", token))
 }
 
-func putStamp(fence string, token, seq uint64) clientv3.Op {
-	return clientv3.OpPut(fence, fmt.Sprintf(stampFormat, token, seq))
+func putFence(fence string, token, seq uint64) clientv3.Op {
+	return clientv3.OpPut(fence, fmt.Sprintf(fenceFormat, token, seq))
 }
 
 // ClaimRecord raises a record's fence to token and returns the record.
 func (s *Store) ClaimRecord(ctx context.Context, key string, token uint64) (locker.Record, error) {
 	fence, value := s.layout.record(key)
 	resp, _, err := s.commit(ctx, s.conn.Writes, func(txn clientv3.Txn) clientv3.Txn {
-		raise := clientv3.OpTxn([]clientv3.Cmp{stampFrom(fence, token)}, nil, []clientv3.Op{putStamp(fence, token, 0)})
-		return txn.If(stampFrom(fence, token+1)).Else(raise, clientv3.OpGet(fence), clientv3.OpGet(value))
+		raise := clientv3.OpTxn([]clientv3.Cmp{fenceFrom(fence, token)}, nil, []clientv3.Op{putFence(fence, token, 0)})
+		return txn.If(fenceFrom(fence, token+1)).Else(raise, clientv3.OpGet(fence), clientv3.OpGet(value))
 	})
 	switch {
 	case err != nil:
@@ -50,8 +51,8 @@ func (s *Store) WriteRecord(ctx context.Context, rec locker.Record) error {
 	fence, value := s.layout.record(rec.Key)
 	put := clientv3.OpPut(value, string(rec.Value)) // copied now, because a request can outlive the call
 	resp, _, err := s.commit(ctx, s.conn.Writes, func(txn clientv3.Txn) clientv3.Txn {
-		return txn.If(stampFrom(fence, rec.Token), stampBelow(fence, rec.Token, rec.Seq+1)).
-			Then(putStamp(fence, rec.Token, rec.Seq), put)
+		return txn.If(fenceFrom(fence, rec.Token), fenceBelow(fence, rec.Token, rec.Seq+1)).
+			Then(putFence(fence, rec.Token, rec.Seq), put)
 	})
 	if err == nil && !resp.Succeeded {
 		return locker.ErrStaleToken

@@ -26,7 +26,7 @@ func (d database) lockRows(t *testing.T, table string, keys ...string) (unlock f
 	return func() { check(t, tx.Rollback()) }
 }
 
-// The application's pool has no lock timeout, so a statement that waited would keep its slot for good.
+// The application's pool has no lock timeout, so a statement that waited would keep its place for good.
 func (d database) testLockedRows(t *testing.T) {
 	ctx := t.Context()
 	b, err := sqlbackend.New(ctx, d.DB, d.dialect, sqlbackend.Options{Table: "blocked"})
@@ -42,7 +42,7 @@ func (d database) testLockedRows(t *testing.T) {
 	unlock := d.lockRows(t, "blocked", "held3", "held7", "free")
 
 	var callers sync.WaitGroup
-	for range 20 { // more than the backend has slots
+	for range 20 { // more than the backend has places
 		ctx, cancel := context.WithTimeout(ctx, 100*time.Millisecond)
 		defer cancel()
 		callers.Go(func() { _, _ = b.Acquire(ctx, request("free")) })

@@ -24,14 +24,14 @@ type spareConnector struct {
 
 	mu        sync.Mutex
 	inPool    int       // how many connections the pool has, apart from the spare
-	spare     spareSlot // nil if there is no spare
+	spare     spareBox  // nil if there is no spare
 	spareUsed time.Time // when it last served a statement
 	refused   time.Time // when the latest login ended; zero unless it was refused
 	closed    bool
 }
 
-// spareSlot holds the spare while it is not in use. It is closed when the spare is given up.
-type spareSlot chan driverConn
+// spareBox holds the spare while it is not in use. It is closed when the spare is given up.
+type spareBox chan driverConn
 
 // driverConn is what the connections of both drivers implement.
 type driverConn interface {
@@ -98,9 +98,9 @@ func (c *spareConnector) refusedWithin(d time.Duration) bool {
 func (c *spareConnector) Close() error {
 	c.mu.Lock()
 	c.closed = true
-	slot := c.spare
+	box := c.spare
 	c.mu.Unlock()
-	c.giveUp(slot)
+	c.giveUp(box)
 	if closer, ok := c.Connector.(io.Closer); ok {
 		return closer.Close()
 	}
@@ -111,9 +111,9 @@ func (c *spareConnector) Close() error {
 func (c *spareConnector) lend(conn driverConn) driver.Conn {
 	c.mu.Lock()
 	c.inPool++
-	slot := c.spare
+	box := c.spare
 	c.mu.Unlock()
-	c.giveUp(slot)
+	c.giveUp(box)
 	return &lentConn{driverConn: conn, from: c}
 }
 
@@ -121,17 +121,17 @@ func (c *spareConnector) lend(conn driverConn) driver.Conn {
 // statement that is using it.
 func (c *spareConnector) borrowSpare(ctx context.Context) *lentConn {
 	c.mu.Lock()
-	slot := c.spare
+	box := c.spare
 	c.mu.Unlock()
-	conn := slot.take(ctx)
+	conn := box.take(ctx)
 	if conn == nil {
 		return nil
 	}
 	c.mu.Lock()
-	spare := &lentConn{driverConn: conn, from: c, slot: slot, used: c.spareUsed}
+	spare := &lentConn{driverConn: conn, from: c, box: box, used: c.spareUsed}
 	c.mu.Unlock()
 	if !spare.works(ctx) {
-		c.giveUp(slot)
+		c.giveUp(box)
 		_ = conn.Close() // the refusal says more
 		return nil
 	}
@@ -139,7 +139,7 @@ func (c *spareConnector) borrowSpare(ctx context.Context) *lentConn {
 }
 
 // take returns the spare, or nil if there is none or it stays in use.
-func (s spareSlot) take(ctx context.Context) driverConn {
+func (s spareBox) take(ctx context.Context) driverConn {
 	if s == nil {
 		return nil
 	}
@@ -153,19 +153,19 @@ func (s spareSlot) take(ctx context.Context) driverConn {
 	}
 }
 
-// giveUp closes the spare of slot, which may be nil. If that is in use, it is closed on its return.
-func (c *spareConnector) giveUp(slot spareSlot) {
+// giveUp closes the spare of box, which may be nil. If that is in use, it is closed on its return.
+func (c *spareConnector) giveUp(box spareBox) {
 	c.mu.Lock()
-	current := slot != nil && slot == c.spare
+	current := box != nil && box == c.spare
 	if current {
 		c.spare = nil
-		close(slot)
+		close(box)
 	}
 	c.mu.Unlock()
 	if !current {
 		return
 	}
-	if conn := <-slot; conn != nil {
+	if conn := <-box; conn != nil {
 		_ = conn.Close() // it may have died long ago
 	}
 }
@@ -175,7 +175,7 @@ func (c *spareConnector) takeBack(conn *lentConn) (kept bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if conn.isSpare() {
-		kept = conn.slot == c.spare
+		kept = conn.box == c.spare
 	} else {
 		c.inPool--
 		kept = c.inPool == 0 && c.spare == nil && !c.closed
@@ -184,7 +184,7 @@ func (c *spareConnector) takeBack(conn *lentConn) (kept bool) {
 		return false
 	}
 	if c.spare == nil {
-		c.spare = make(spareSlot, 1)
+		c.spare = make(spareBox, 1)
 	}
 	c.spareUsed = conn.used
 	c.spare <- conn.driverConn
@@ -195,11 +195,11 @@ func (c *spareConnector) takeBack(conn *lentConn) (kept bool) {
 type lentConn struct {
 	driverConn
 	from *spareConnector
-	slot spareSlot // where it came from, if it is the spare
+	box  spareBox  // where it came from, if it is the spare
 	used time.Time // when it last served a statement
 }
 
-func (c *lentConn) isSpare() bool { return c.slot != nil }
+func (c *lentConn) isSpare() bool { return c.box != nil }
 
 // works checks the connection as the pool does before it reuses one. A slow ping would cost the only
 // connection, so it pings only one that the pool would have closed for being idle.

@@ -85,7 +85,7 @@ func TestReaderJoinReplyLost(t *testing.T) {
 	}
 }
 
-// The lease outlives the entry here, so only the entry can show that the place is lost.
+// The lease outlives the entry here, so only the entry can show that the position is lost.
 func TestReaderWithoutEntryIsNotGranted(t *testing.T) {
 	t.Parallel()
 	f := shared(t)

@@ -26,7 +26,7 @@ type transferState struct {
 func (b *Backend) TransfersFor(t locker.Transferer) bool { return t == locker.Transferer(b) }
 
 // Transfer implements [locker.Transferer]. It moves the holder's entry to a new etcd lease. The entry
-// keeps its create revision, which is both its token and its place in the queue.
+// keeps its create revision, which is both its token and its position in the queue.
 func (b *Backend) Transfer(ctx context.Context, from locker.Lease, to locker.Request) (held locker.Lease, err error) {
 	err = b.do(ctx, "transfer", from.Key, func(ctx context.Context) error {
 		if err := backend.CheckTransfer(from, to); err != nil {

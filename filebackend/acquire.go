@@ -45,7 +45,7 @@ func (b *Backend) Acquire(ctx context.Context, req locker.Request) (lease locker
 
 func needsMailbox(req locker.Request) bool { return !req.NoWait || req.Lost != nil }
 
-// acquire blocks until req is granted. It submits req again whenever it loses its place.
+// acquire blocks until req is granted. It submits req again whenever it loses its position.
 func (b *Backend) acquire(ctx context.Context, req locker.Request, wake <-chan struct{}) (*grant, error) {
 	for queued := false; ; queued = true {
 		s, err := b.submit(ctx, req)

@@ -25,7 +25,7 @@ type waiter struct {
 	wake <-chan struct{}
 
 	held   *locker.HeldError // the latest holder that it saw
-	index  int               // its place in the queue, when it last read it
+	index  int               // its position in the queue, when it last read it
 	unread int               // the entries that polls must pay for before it reads the queue again
 }
 

@@ -162,7 +162,7 @@ func standBy(t *testing.T, l, holder *pgbackend.Backend, n int) {
 }
 
 // Between two turns on a waiter's session, a writer would let new readers in.
-func TestWriterKeepsItsPlaceWhileOthersTakeTurns(t *testing.T) {
+func TestWriterKeepsItsPositionWhileOthersTakeTurns(t *testing.T) {
 	t.Parallel()
 	var rounds atomic.Int64
 	l := tap(t, shared(t), func(_ *tapped, p []byte) ([]byte, error) {

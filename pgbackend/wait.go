@@ -84,7 +84,7 @@ func beforeLastLook(ctx context.Context) (context.Context, context.CancelFunc) {
 }
 
 // waitThenTry is a round for readers, or for a pool that cannot spare another holder. The waiter's
-// session keeps its place, which holds others off while a shared session takes the key.
+// session keeps its position, which holds others off while a shared session takes the key.
 func (b *Backend) waitThenTry(ctx context.Context, r *request, reservation *pool.Reservation, wait string) error {
 	left := make(chan struct{})
 	b.mu.Lock()

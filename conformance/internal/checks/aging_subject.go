@@ -172,13 +172,13 @@ func (s *subject) waitAndDie() {
 	s.t.pass(s.t.soon()) // or a poll that is still on its way could make it the holder
 	s.release(s.holder)
 
-	// The waiter's place must lapse, and so must a lease that the server grants it meanwhile.
+	// The waiter's position must lapse, and so must a lease that the server grants it meanwhile.
 	next, stopNext := s.startWaiting(s.other, s.t.long)
 	limit := 2*s.t.freed() + s.t.caps.Fallback
 	inTime := s.t.wait(next, limit)
 	stopNext()
 	if !inTime && s.probe(s.observer) { // otherwise the server was only slow
-		s.blockedf("a dead waiter still blocks the key after %v: does its place last longer with each poll?", limit)
+		s.blockedf("a dead waiter still blocks the key after %v: does its position last longer with each poll?", limit)
 	}
 	net.Heal()
 	stop()
@@ -202,7 +202,7 @@ func (s *subject) waitAndSucceed() {
 }
 
 // startWaiting makes c wait for a lease of d. The channel is closed when the call returns, which a
-// waiter that has lost its place may do with an error. Stop ends the wait or the lease.
+// waiter that has lost its position may do with an error. Stop ends the wait or the lease.
 func (s *subject) startWaiting(c contender, d time.Duration) (returned <-chan struct{}, stop func()) {
 	ctx, cancel := context.WithCancel(s.t.ctx)
 	req, done := s.t.request(s.key, ttl(d), sameLabel), make(chan struct{})

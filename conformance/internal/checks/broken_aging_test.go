@@ -27,7 +27,7 @@ const (
 	sweepKeepsFirstOwner   agingBug = "the clean-up adds a transfer's TTL to the time of the first grant"
 	renewalsAddUp          agingBug = "each renewal adds a TTL"
 	oldRenewalsFail        agingBug = "an old lease cannot be renewed"
-	placesAddUp            agingBug = "each poll adds a TTL to the waiter's place"
+	placesAddUp            agingBug = "each poll adds a TTL to the waiter's position"
 	oldWaitersGiveUp       agingBug = "an old waiter stops polling"
 	revivesForgotten       agingBug = "Extend revives a lease whose record was removed"
 	oldLeasesStay          agingBug = "an old lease is not released"

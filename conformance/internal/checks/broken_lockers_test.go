@@ -369,7 +369,7 @@ func unwrapsPastPrefix(f *faulty) {
 	f.opaque = false
 }
 
-// lostWaiter mishandles a waiter that has lost its place: it takes that for a grant, or ignores it.
+// lostWaiter mishandles a waiter that has lost its position: it takes that for a grant, or ignores it.
 func lostWaiter(granted bool) fault {
 	return func(f *faulty) {
 		f.acquire = func(ctx context.Context, req locker.Request) (locker.Lease, error) {

@@ -36,7 +36,7 @@ const (
 	leaksPool           vaultBug = "each refused call keeps its place in the pool"
 	losesScript         vaultBug = "the client does not load its script for Extend again"
 	subscribesOnce      vaultBug = "the client does not subscribe again"
-	forgetsWaiter       vaultBug = "a waiter does not notice that it has lost its place"
+	forgetsWaiter       vaultBug = "a waiter does not notice that it has lost its position"
 
 	sweepsReleased vaultBug = "the clean-up deletes a released record without looking again"
 	sweepsExpired  vaultBug = "the clean-up deletes an expired record without looking again"

@@ -77,7 +77,7 @@ func readersQueue(t *trial) {
 	key := t.key("")
 	held := t.acquire(writer, key, ttl(t.long))
 	c, cNet := a, aNet
-	if !t.caps.Fair { // the readers of one Locker may then share a place in the queue
+	if !t.caps.Fair { // the readers of one Locker may then share a position in the queue
 		c, cNet = t.open()
 	}
 	readers := []reader{{l: a}, {l: b}, {l: c}}

@@ -13,7 +13,7 @@ import (
 var transferChecks = []check{{
 	name: "transfer",
 	clause: "Transfer gives a lease to another request, with the same token. The key is never free, waiters " +
-		"keep their places, and the former lease can no longer affect it.",
+		"keep their positions, and the former lease can no longer affect it.",
 	run: transfers,
 }, {
 	name:   "transfer-once",

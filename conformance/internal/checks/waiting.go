@@ -36,7 +36,7 @@ var waitingChecks = []check{
 		name: "fair",
 		clause: "With Capabilities.Fair, waiters are served in order of arrival. Without it, no " +
 			"waiter starves.",
-		alone: true, // on a busy machine, a waiter may miss a keepalive and lose its place
+		alone: true, // on a busy machine, a waiter may miss a keepalive and lose its position
 		run:   fair,
 	},
 	{

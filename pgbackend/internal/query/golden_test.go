@@ -44,7 +44,7 @@ func messages() []message {
 		{"The same without the sequence.", s.Acquire(Attempt{Key: k, Timeout: holding})},
 		{"Wait for a round, and take the key.", wait(Exclusive) + acquire(Exclusive, true)},
 		{"The next round of a writer that has stayed.", s.Resume(k) + wait(Exclusive) + acquire(Exclusive, true)},
-		{"Wait, and keep the place while another session takes the key.", wait(Exclusive) + s.KeepQueue(k, Exclusive)},
+		{"Wait, and keep the position while another session takes the key.", wait(Exclusive) + s.KeepQueue(k, Exclusive)},
 		{"The same for readers.", wait(Shared) + s.KeepQueue(k, Shared)},
 		{"Leave the queue.", s.LeaveQueue(k, Exclusive)},
 		{"The same for readers.", s.LeaveQueue(k, Shared)},

@@ -5,7 +5,7 @@ import (
 	"time"
 )
 
-// prepareWaits defines the statements with which a waiter keeps and leaves its place.
+// prepareWaits defines the statements with which a waiter keeps and leaves its position.
 func (s Statements) prepareWaits() []string {
 	return []string{
 		store("writer", writerWaits),

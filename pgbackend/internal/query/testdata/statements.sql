@@ -205,7 +205,7 @@ EXECUTE locker_stay_abc(1111, 2222);
 EXECUTE locker_acquire_abc(1111, 3333, 4444);
 EXECUTE locker_keep_abc('15000', E'locker hold 15000ms app', 1111, 256, 5000);
 
--- Wait, and keep the place while another session takes the key.
+-- Wait, and keep the position while another session takes the key.
 EXECUTE locker_ping_abc;
 EXECUTE locker_timeout_abc('1000', E'locker wait 1000ms app');
 EXECUTE locker_wait_abc('2222', '1111', '375');

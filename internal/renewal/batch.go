@@ -1,82 +1,52 @@
 package renewal
 
-import "time"
+import (
+	"math"
+	"time"
+)
 
-// The size at which a shard's batches start, and below which they do not shrink.
 const (
-	firstBatch = 64
+	usualBatch = 64 // the size on a prompt server; only a backlog takes batches past it
 	minBatch   = 4
 )
 
-// batchSize decides how many entries a request may have. Large batches on a slow server would only
-// wait there, in no useful order, until they time out.
+// batchSize decides how many entries a request may have; see the package comment. Larger batches
+// would only wait at a full server, in no useful order, until their leases expire.
 type batchSize struct {
-	size     int           // the current size
-	limit    int           // the most that the backend accepts
-	changed  time.Time     // requests sent earlier say nothing about the current size
-	slow     time.Time     // when a request last showed that a doubled batch would queue too long
-	lastFull time.Time     // when a full batch last got a reply
-	fastest  time.Duration // the round trip without queuing: the quickest reply since the smallest batches were slow
+	size     int       // the current size
+	limit    int       // the most that the backend accepts
+	answered float64   // entries, each of which counts less as its reply ages
+	updated  time.Time // when the latest reply was counted
 }
-
-// unknownRoundTrip is longer than any real round trip, so the first reply replaces it.
-const unknownRoundTrip = time.Hour
 
 func newBatchSize(limit int) batchSize {
-	return batchSize{size: min(firstBatch, limit), limit: limit, fastest: unknownRoundTrip}
+	return batchSize{size: min(usualBatch, limit), limit: limit, answered: usualBatch * MaxBatches}
 }
 
-// replied learns from the reply to a request of n entries. It shrinks batches if the request queued
-// for longer than the tolerance. It doubles them if the server has been quick for that long, and yet
-// a full batch left a backlog.
-func (b *batchSize) replied(n int, sent, now time.Time, tolerance time.Duration, backlog bool) {
-	full := n >= b.size
-	if full {
-		b.lastFull = now
-	}
-	took := now.Sub(sent)
-	b.fastest = min(b.fastest, took)
-	queued := took - b.fastest
-	doubledTooSlow := queued >= tolerance/2
-	if doubledTooSlow {
-		b.slow = now
-	}
-	if sent.Before(b.changed) {
-		return
-	}
-
-	tooSlow := queued > tolerance
-	tooSmall := full && backlog && b.size < b.limit
-	// One quick reply says little: even a full link lets some requests through early.
-	steadilyQuick := now.Sub(b.slow) > tolerance
-	switch {
-	case tooSlow && b.size <= minBatch:
-		b.fastest = took // the smallest batches are slow too, so the round trip has grown
-	case tooSlow:
-		b.halve(now)
-	case tooSmall && steadilyQuick:
-		b.double(now)
-	}
+// reply is what a reply shows about a shard.
+type reply struct {
+	entries int           // how many it answers
+	at      time.Time     // when it arrived
+	window  time.Duration // how far back replies count
+	prompt  bool          // the server had no queue
+	backlog bool          // other entries have been waiting for room
 }
 
-// overtaken learns from a request of n entries that is canceled because a later one got a reply. If
-// no full batch gets a reply, the size is the likely cause, and the next batch would be canceled too.
-func (b *batchSize) overtaken(n int, sent, now time.Time, tolerance time.Duration) {
-	hadCurrentSize := n >= b.size && !sent.Before(b.changed)
-	fullBatchesStall := now.Sub(b.lastFull) > 2*tolerance
-	if hadCurrentSize && fullBatchesStall {
-		b.halve(now)
+// adjust counts a reply, and shares the count among the shard's requests.
+func (b *batchSize) adjust(r reply) {
+	if !b.updated.IsZero() {
+		// At a steady rate, this decay leaves as many entries as one window has.
+		b.answered *= math.Exp(-float64(r.at.Sub(b.updated)) / float64(r.window))
 	}
-}
+	b.updated = r.at
+	b.answered += float64(r.entries)
+	if !r.backlog { // room that is not needed now would flood the server if it slowed down
+		b.answered = min(b.answered, float64(max(b.size, usualBatch)*MaxBatches))
+	}
 
-func (b *batchSize) double(now time.Time) {
-	b.size = min(2*b.size, b.limit)
-	b.changed = now
-}
-
-func (b *batchSize) halve(now time.Time) {
-	half := max(b.size/2, minBatch)
-	b.size = min(half, b.limit)
-	b.changed = now
-	b.slow = now
+	least := minBatch
+	if r.prompt && !r.backlog { // the count is low only because little was due
+		least = usualBatch
+	}
+	b.size = min(max(int(b.answered)/MaxBatches, least), b.limit)
 }

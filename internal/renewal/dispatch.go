@@ -5,10 +5,6 @@ import (
 	"time"
 )
 
-// skipDivisor divides the tolerance into how long an entry that is too late is set aside. The shard
-// may then have room for it before its deadline.
-const skipDivisor = 4
-
 // tick moves the entries that are due to their shards, and sends what the shards have room for.
 func (s *Scheduler[T]) tick() {
 	defer s.stalls.measureTurn() // last, so that it delays no request
@@ -43,7 +39,7 @@ func (s *Scheduler[T]) makeReady(e *Entry[T], now time.Time) {
 	tolerance := e.term.tolerance()
 	oldest := e.oldest()
 	replyExpected := oldest != nil && oldest.shard.isWorkingToward(oldest, tolerance, now)
-	replyUnread := oldest != nil && s.stalls.mayHideReply(oldest.sent, now)
+	replyUnread := oldest != nil && s.stalls.readUntil(now).Before(oldest.sent)
 	if replyExpected || replyUnread {
 		s.wait(e, now.Add(tolerance))
 		return
@@ -75,7 +71,7 @@ func (s *Scheduler[T]) serve(sh *shard[T], now time.Time) {
 		return
 	}
 	tolerance := blocked.term.tolerance()
-	sh.cancelOvertaken(tolerance, now)
+	sh.cancelOvertaken(s.stalls.readUntil(now))
 	silent := now.Sub(sh.silentSince) >= tolerance
 	if silent {
 		s.probe(sh, now)
@@ -83,15 +79,19 @@ func (s *Scheduler[T]) serve(sh *shard[T], now time.Time) {
 	s.wakeAt(sh.silentSince.Add(tolerance))
 }
 
-// probe sends one ready entry to a silent server, regardless of the retry budget. A full shard cancels
-// its oldest request in exchange, and exceeds its limit by one until that call returns.
+// probe sends one ready entry to a silent server, regardless of the retry budget. A full shard must
+// have an overdue request to cancel in exchange, and exceeds its limit by one until that call returns.
 func (s *Scheduler[T]) probe(sh *shard[T], now time.Time) {
 	sh.silentSince = now
 	if len(sh.running) > sh.limit {
 		return
 	}
 	if len(sh.running) == sh.limit {
-		sh.running[0].cancel()
+		oldest := sh.running[0]
+		if s.stalls.readUntil(now).Before(oldest.overdue) {
+			return
+		}
+		oldest.cancel()
 	}
 	s.send(sh, []*Entry[T]{sh.sample()}, now)
 }
@@ -105,7 +105,7 @@ func (s *Scheduler[T]) take(sh *shard[T], q *queue[T], now time.Time) []*Entry[T
 			break
 		}
 		if sh.tooLate(e, now) {
-			s.wait(e, now.Add(e.term.tolerance()/skipDivisor))
+			s.wait(e, now.Add(e.term.moment())) // the shard may yet have room for it
 			continue
 		}
 		e.dequeue()
@@ -135,8 +135,9 @@ func (s *Scheduler[T]) send(sh *shard[T], entries []*Entry[T], now time.Time) {
 	r.Behind = behind
 	r.shard = sh
 	r.retry = retry
-	r.tolerance = first.term.tolerance()
-	r.maxLatency = 2*sh.latency + r.tolerance // one stall does not make the server slow
+	r.term = first.term
+	r.overdue = sh.overdueAt(first, now)
+	r.maxLatency = 2*sh.latency + r.term.tolerance() // one stall does not make the server slow
 	sh.start(r)
 	s.start(r)
 }

@@ -12,15 +12,17 @@
 // that time: to the next interval after a success, and to a short backoff after a failure. While the
 // process is too busy to have read the reply, the retry waits.
 //
-// Each shard limits its own load:
+// One rule sizes the batches. A shard's requests together carry as many entries as the server has
+// answered in the last window, which is a seventh of the TTL plus the process's own delay. So batches
+// grow while replies take less than a window, however uneven they are, and shrink while they take more.
+//
+// Each shard also limits its load in these ways:
 //
 //   - Ready entries are sent earliest deadline first, with a fixed number of requests in flight.
-//   - Batches grow only while entries wait for a quick server, and shrink when they queue at it or
-//     only smaller requests get replies.
-//   - Retries may fill half of those places, and draw on a budget that only replies refill.
+//   - Retries may be half of those requests, and draw on a budget that only replies refill.
 //   - A shard that is full or out of budget, and gets no reply, sends one probe at a time.
-//   - A request is canceled to make room only if a later one has overtaken it, or for a probe. Its
-//     place is free when the call returns.
+//   - A request that is merely slow is not canceled. It makes room only if a later one has overtaken
+//     it, or for a probe once it is overdue. It counts as in flight until the call returns.
 //   - A full shard skips entries that would expire before the reply. Otherwise an overloaded server
 //     would renew every lease just too late.
 package renewal

@@ -23,7 +23,8 @@ type Request[T any] struct {
 	// These are not set for a request from Scheduler.Begin.
 	shard      *shard[T]     // whose limits it counts against
 	retry      bool          // its first entry had already been tried in this term
-	tolerance  time.Duration // of its first entry's term
+	term       Term          // of its first entry
+	overdue    time.Time     // when that entry is due for a retry
 	maxLatency time.Duration // the highest latency that the reply can establish
 }
 

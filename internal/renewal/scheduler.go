@@ -107,7 +107,10 @@ func (s *Scheduler[T]) Finish(r *Request[T], results []Result) {
 		}
 	}
 	if r.IsScheduled() {
-		r.shard.finish(r, replied, now)
+		r.shard.finish(r)
+		if replied {
+			r.shard.learnFromReply(r, s.stalls.ownDelay(now), now)
+		}
 		s.serve(r.shard, now)
 	}
 }

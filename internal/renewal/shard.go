@@ -1,6 +1,7 @@
 package renewal
 
 import (
+	"math"
 	"math/rand/v2"
 	"slices"
 	"time"
@@ -18,9 +19,8 @@ const (
 	retriesPerReply = 2
 )
 
-// backlogDivisor divides the tolerance into how long a ready entry must have waited to show a backlog.
-// Entries that merely became due together clear sooner.
-const backlogDivisor = 4
+// unknownRoundTrip is longer than any real round trip, so the next reply replaces it.
+const unknownRoundTrip = time.Duration(math.MaxInt64)
 
 // shard holds the entries that are due on one server or connection, and limits its requests.
 type shard[T any] struct {
@@ -34,6 +34,7 @@ type shard[T any] struct {
 	budget   int           // how many more retries may be sent without a reply
 
 	latency         time.Duration // what the next reply is expected to take
+	roundTrip       time.Duration // the quickest reply since no request was in flight
 	lastReply       time.Time     // when the server last replied
 	silentSince     time.Time     // there has been neither a reply nor a probe since
 	overtakenBefore time.Time     // requests sent earlier have been overtaken
@@ -121,24 +122,25 @@ func (sh *shard[T]) isWorkingToward(r *Request[T], tolerance time.Duration, now 
 	return replying && !sh.isOvertaken(r)
 }
 
-// cancelOvertaken cancels the requests that have been overtaken and are older than the tolerance.
-func (sh *shard[T]) cancelOvertaken(tolerance time.Duration, now time.Time) {
+// cancelOvertaken cancels the requests that have been overtaken and are not merely slow.
+func (sh *shard[T]) cancelOvertaken(now time.Time) {
 	for _, r := range sh.running {
-		stuck := sh.isOvertaken(r) && now.Sub(r.sent) >= tolerance
-		if !stuck {
+		slowReply := max(2*sh.latency, r.term.tolerance())
+		stuck := now.Sub(r.sent) >= slowReply || !now.Before(r.overdue)
+		if !stuck || !sh.isOvertaken(r) {
 			break // the rest are younger
 		}
 		r.cancel()
-		sh.batch.overtaken(len(r.entries), r.sent, now, tolerance)
 	}
 }
 
 // start counts r as in flight.
 func (sh *shard[T]) start(r *Request[T]) {
-	// An idle shard was owed no reply, unless it was idle because failures had used up its budget.
-	owedNoReply := len(sh.running) == 0 && sh.budget > 0
-	if owedNoReply {
-		sh.silentSince = r.sent
+	if len(sh.running) == 0 {
+		sh.roundTrip = unknownRoundTrip
+		if sh.budget > 0 { // otherwise failures have left the shard idle, and it is still owed a reply
+			sh.silentSince = r.sent
+		}
 	}
 	sh.running = append(sh.running, r)
 	if r.retry {
@@ -147,20 +149,17 @@ func (sh *shard[T]) start(r *Request[T]) {
 	}
 }
 
-// finish frees r's place, and learns from the reply if there was one.
-func (sh *shard[T]) finish(r *Request[T], replied bool, now time.Time) {
+// finish makes room for another request in place of r.
+func (sh *shard[T]) finish(r *Request[T]) {
 	i := slices.Index(sh.running, r)
 	sh.running = slices.Delete(sh.running, i, i+1)
 	if r.retry {
 		sh.retrying--
 	}
-	if replied {
-		sh.learnFromReply(r, now)
-	}
 }
 
 // learnFromReply refills the retry budget, and updates what is known about the server's speed.
-func (sh *shard[T]) learnFromReply(r *Request[T], now time.Time) {
+func (sh *shard[T]) learnFromReply(r *Request[T], ownDelay time.Duration, now time.Time) {
 	sh.lastReply = now
 	sh.silentSince = now
 	sh.budget = min(sh.budget+retriesPerReply, retryBudget)
@@ -170,10 +169,16 @@ func (sh *shard[T]) learnFromReply(r *Request[T], now time.Time) {
 	measured := min(took, r.maxLatency)
 	decayed := sh.latency * 7 / 8
 	sh.latency = max(measured, decayed)
+	sh.roundTrip = min(sh.roundTrip, took)
 
 	next := sh.first()
-	backlog := next != nil && now.Sub(next.due) > r.tolerance/backlogDivisor
-	sh.batch.replied(len(r.entries), r.sent, now, r.tolerance, backlog)
+	sh.batch.adjust(reply{
+		entries: len(r.entries),
+		at:      now,
+		window:  r.term.window(sh.roundTrip) + ownDelay,
+		prompt:  took < r.term.moment(),
+		backlog: next != nil && now.Sub(next.due) > r.term.moment(),
+	})
 
 	// Replies often arrive slightly out of order. Only a request that has already taken twice as
 	// long as this one counts as overtaken.

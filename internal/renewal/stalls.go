@@ -58,16 +58,19 @@ func (s *stalls) measureTurn() {
 	s.yielding = time.Time{}
 }
 
-// mayHideReply reports whether the process has had too few turns to read the reply to a request. It
-// is [pace.CatchUp] for a caller that cannot block.
-func (s *stalls) mayHideReply(sent, now time.Time) bool {
+// readUntil returns the time up to which the process has been able to read its replies. It is
+// [pace.CatchUp] for a caller that cannot block.
+func (s *stalls) readUntil(now time.Time) time.Time { return now.Add(-s.ownDelay(now)) }
+
+// ownDelay returns how long a request and its reply may have to wait for a processor.
+func (s *stalls) ownDelay(now time.Time) time.Duration {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	turn := s.turn
 	if !s.yielding.IsZero() {
 		turn = max(turn, now.Sub(s.yielding))
 	}
-	return now.Sub(sent) < pace.TurnsPerReply*turn
+	return pace.TurnsPerReply * turn
 }
 
 // record notes the stall in progress, if there is one. The caller holds s.mu.

@@ -8,6 +8,7 @@ import (
 
 // The timing of a renewal, as divisors of Term.Period. The times are for a TTL of 15 s.
 const (
+	momentDivisor       = 32 // 156 ms, in which a healthy server answers entries that are due together
 	toleranceDivisor    = 8  // 625 ms, which a healthy server's replies stay well below
 	timeoutDivisor      = 2  // 2.5 s, which leaves time for several more attempts
 	firstBackoffDivisor = 16 // 312 ms, because most failures are brief
@@ -39,9 +40,19 @@ func (t Term) Overdue() time.Time {
 	return due.Add(t.timeout(due))
 }
 
-// tolerance returns the shortest delay that says anything about the server. A shorter silence, or a
-// shorter time in the server's queue, is ignored.
+// moment returns the longest delay that is no sign of a queue.
+func (t Term) moment() time.Duration { return t.Period / momentDivisor }
+
+// tolerance returns the shortest silence that says anything about the server.
 func (t Term) tolerance() time.Duration { return t.Period / toleranceDivisor }
+
+// window returns how much of the server's work a shard may have in flight: a seventh of the TTL, because
+// replies routinely take up to an eighth. A longer window would cost leases on a full server, where
+// each must be sent that much sooner. Only a distant server gets one.
+func (t Term) window(roundTrip time.Duration) time.Duration {
+	ttl := 3 * t.Period
+	return max(ttl/7, roundTrip*5/4)
+}
 
 // timeout returns how long a request sent now may take before it is overdue.
 func (t Term) timeout(now time.Time) time.Duration {

@@ -25,12 +25,16 @@ func (b *Backend) Extend(ctx context.Context, held locker.Lease) (extended locke
 	return extended, err
 }
 
+// batchLimit lets a Client renew 1,000 locks at once. In a busy process, a second round would be too
+// late. The reads of a full batch take two transactions.
+const batchLimit = 2 * queue.MaxBatch
+
 // BatchLimit implements [locker.BatchExtender].
 func (b *Backend) BatchLimit(l locker.Locker) int {
 	if l != locker.Locker(b) {
 		return 0
 	}
-	return queue.MaxBatch
+	return batchLimit
 }
 
 // ExtendBatch implements [locker.BatchExtender]. Unlike Extend, it leaves retries to the caller.

@@ -87,20 +87,20 @@ func TestKeepalivesAreSpreadOverBoundedStreams(t *testing.T) {
 		},
 	}
 	b := shared(t).dial(keepalives.on("LeaseKeepAlive"))
-	leases := acquireMany(t, b, 320)
+	leases := acquireMany(t, b, 1100)
 	on.Store(true)
 	done := make(chan []locker.ExtendResult, 1)
 	go func() { done <- b.ExtendBatch(t.Context(), leases) }()
-	eventually(t, "the lane is full", func() bool { all, _ := sent(); return all >= 256 })
-	if all, most := sent(); all != 256 || most != 8 {
-		t.Errorf("%d keepalives are in flight, up to %d on one stream; want 256 and 8", all, most)
+	eventually(t, "the lane is full", func() bool { all, _ := sent(); return all >= 1024 })
+	if all, most := sent(); all != 1024 || most != 16 {
+		t.Errorf("%d keepalives are in flight, up to %d on one stream; want 1024 and 16", all, most)
 	}
 	close(resumed)
 	for _, r := range servertest.Receive(t, done) {
 		must(t, r.Err)
 	}
-	if n := keepalives.opened.Load(); n > 34 {
-		t.Errorf("%d streams were opened, want at most 34", n)
+	if n := keepalives.opened.Load(); n > 66 {
+		t.Errorf("%d streams were opened, want at most 66", n)
 	}
 }
 
@@ -135,8 +135,8 @@ func TestExtendBatch(t *testing.T) {
 	}
 	fail.Store(true)
 	wantUnavailable(t, b.ExtendBatch(t.Context(), leases)[0].Err, "no leader")
-	if n := reads.Load(); n != 2 {
-		t.Errorf("two batches took %d reads", n)
+	if n := reads.Load(); n != 4 {
+		t.Errorf("two full batches took %d reads, want two each", n)
 	}
 	must(t, b.Close())
 	wantIs(t, b.ExtendBatch(t.Context(), leases)[0].Err, locker.ErrClosed)

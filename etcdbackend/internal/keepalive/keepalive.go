@@ -26,9 +26,10 @@ import (
 const (
 	// PerStream is how many keepalives to pass to one Send. A follower forwards those of one stream
 	// to the leader one at a time, so a long pipeline would cost a round trip for each.
-	PerStream = 8
+	// But each further stream costs a login.
+	PerStream = 16
 	// maxIdle is the number of unused streams that a Sender keeps. It covers both lanes.
-	maxIdle = 48
+	maxIdle = 80
 	// maxOpening limits the streams being opened, and with them the concurrent password checks.
 	maxOpening = 2
 	// maxLearners is how often in a row the balancer may pick a learner before Send gives up.

@@ -56,7 +56,7 @@ type Conn struct {
 // NewConn returns a Conn for a client that has a gRPC connection.
 func NewConn(client *clientv3.Client) *Conn {
 	c := &Conn{client: client, gate: backend.NewGate(), catchUp: pace.CatchUp}
-	c.Renewals = c.newLane(32)
+	c.Renewals = c.newLane(64) // room for all of a Client's batches
 	c.Checks = c.newLane(16)
 	c.Releases = c.newLane(32)
 	c.Grants = c.newLane(64)

@@ -134,7 +134,7 @@ func (b *Backend) acquireAgain(ctx context.Context, first *request, req locker.R
 		return locker.Lease{}, err
 	}
 	if first.err == nil {
-		lease, err := b.extend(ctx, first.grant)
+		lease, err := b.finishRenewal(ctx, b.beginRenewal(first.grant))
 		if errors.Is(err, locker.ErrLost) {
 			err = errWithdrawn
 		}

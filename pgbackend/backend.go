@@ -31,6 +31,7 @@ var (
 	_ locker.Reviewer  = (*Backend)(nil)
 	_ locker.Sharder   = (*Backend)(nil)
 
+	_ locker.BatchExtender  = (*Backend)(nil)
 	_ locker.BatchInspector = (*Backend)(nil)
 )
 

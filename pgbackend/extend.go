@@ -13,20 +13,50 @@ import (
 	"github.com/locker/locker/pgbackend/internal/wire"
 )
 
+// batchLimit is the most leases that ExtendBatch accepts. They cost the server no more than one.
+const batchLimit = 512
+
 // Extend implements [locker.Locker].
 func (b *Backend) Extend(ctx context.Context, lease locker.Lease) (locker.Lease, error) {
-	err := b.call(ctx, "extend", lease.Key, func(ctx context.Context) error {
-		g, err := b.grantOf(lease)
-		if err != nil {
+	result := b.ExtendBatch(ctx, []locker.Lease{lease})[0]
+	return result.Lease, result.Err
+}
+
+// BatchLimit implements [locker.BatchExtender].
+func (b *Backend) BatchLimit(l locker.Locker) int {
+	if l != locker.Locker(b) {
+		return 0
+	}
+	return batchLimit
+}
+
+// ExtendBatch implements [locker.BatchExtender]. The leases of a session share one heartbeat.
+func (b *Backend) ExtendBatch(ctx context.Context, leases []locker.Lease) []locker.ExtendResult {
+	results := make([]locker.ExtendResult, len(leases))
+	renewals := make([]renewal, len(leases))
+	for i, lease := range leases {
+		results[i].Lease = lease
+		results[i].Err = b.call(ctx, "extend", lease.Key, func(context.Context) error {
+			g, err := b.grantOf(lease)
+			if err == nil {
+				renewals[i] = b.beginRenewal(g)
+			}
 			return err
+		})
+	}
+	for i, lease := range leases {
+		if results[i].Err != nil {
+			continue
 		}
-		extended, err := b.extend(ctx, g)
-		if err == nil {
-			lease = extended
-		}
-		return err
-	})
-	return lease, err
+		results[i].Err = b.call(ctx, "extend", lease.Key, func(ctx context.Context) error {
+			extended, err := b.finishRenewal(ctx, renewals[i])
+			if err == nil {
+				results[i].Lease = extended
+			}
+			return err
+		})
+	}
+	return results
 }
 
 // Shard implements [locker.Sharder]. Each session is a shard.
@@ -38,22 +68,36 @@ func (b *Backend) Shard(lease locker.Lease) string {
 	return strconv.FormatInt(int64(g.reservation.SQL), 16)
 }
 
-// extend sends a heartbeat. That renews the lease if it is valid both before and afterwards.
-func (b *Backend) extend(ctx context.Context, g *grant) (locker.Lease, error) {
+// A renewal is a heartbeat in flight. It renews the lease if that is valid both before and afterwards.
+type renewal struct {
+	grant *grant
+	reply *wire.Reply   // nil if the lease was over, so that nothing was sent
+	sent  clock.Reading // read before the heartbeat was sent
+}
+
+// beginRenewal sends a heartbeat, or shares one. It does not wait.
+func (b *Backend) beginRenewal(g *grant) renewal {
+	r := renewal{grant: g}
 	lease, valid := b.renew(g, clock.Reading{}) // a zero time only checks the lease
 	if valid {
-		sent, err := heartbeat(ctx, g.reservation, lease.Start)
+		r.reply, r.sent = g.reservation.Heartbeat(lease.Start)
+	}
+	return r
+}
+
+// finishRenewal waits for the heartbeat's reply, and returns the renewed lease.
+func (b *Backend) finishRenewal(ctx context.Context, r renewal) (locker.Lease, error) {
+	g := r.grant
+	if r.reply != nil {
+		err := awaitHeartbeat(ctx, g.reservation, r.reply)
 		switch {
 		case err == nil:
-			lease, valid = b.renew(g, sent)
-		case errors.Is(err, wire.ErrEnded):
-			valid = false
-		default:
+			if lease, valid := b.renew(g, r.sent); valid {
+				return lease, nil
+			}
+		case !errors.Is(err, wire.ErrEnded):
 			return locker.Lease{}, err
 		}
-	}
-	if valid {
-		return lease, nil
 	}
 	// The lease is over, but ErrLost also promises that the server has freed the key.
 	if err := await(ctx, g.ended); err != nil {
@@ -72,6 +116,7 @@ func (b *Backend) renew(g *grant, sent clock.Reading) (_ locker.Lease, valid boo
 	}
 	if sent.Mono.After(g.start.Mono) {
 		g.start = sent
+		g.expiry.Reset(g.remaining()) // in a busy process, timers that fire in vain hold up renewals
 	}
 	return g.lease(), true
 }
@@ -79,7 +124,11 @@ func (b *Backend) renew(g *grant, sent clock.Reading) (_ locker.Lease, valid boo
 // heartbeat restarts the session's idle timeout with a statement sent after the given time.
 func heartbeat(ctx context.Context, reservation *pool.Reservation, after time.Time) (sent clock.Reading, err error) {
 	reply, sent := reservation.Heartbeat(after)
-	err = reply.Scan(ctx, new(bool))
+	return sent, awaitHeartbeat(ctx, reservation, reply)
+}
+
+func awaitHeartbeat(ctx context.Context, reservation *pool.Reservation, reply *wire.Reply) error {
+	err := reply.Scan(ctx, new(bool))
 	abortIfForeign(reservation, err)
-	return sent, err
+	return err
 }

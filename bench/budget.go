@@ -46,7 +46,9 @@ var heldBudget = []target{
 	{scenario: "stall-10x", figure: locksLost, limit: 0},
 	{scenario: "stall-10x", figure: peakMemory, limit: 4000},
 	{scenario: "stall-10x", figure: rateAfter, limit: 1.2},
-	{scenario: overload.name, figure: capacityUsed, limit: 0.8},
+	{scenario: overload.name, figure: capacityUsed, limit: 0.7},
+	{scenario: "uneven", figure: locksLost, limit: 0},
+	{scenario: "busy", figure: locksLost, limit: 0},
 }
 
 // tableBudget is for table locks on PostgreSQL, whose waiters poll. It has no targets for a contended key.

@@ -36,6 +36,7 @@ var etcdSystem = system{
 	peers: []peer{
 		{name: ours, open: openLocker},
 		{name: "concurrency.Mutex", module: "go.etcd.io/etcd/client/v3", open: openMutexes},
+		{name: tickerName, open: openEtcdSession},
 	},
 }
 

@@ -49,6 +49,7 @@ var mysqlSystem = system{
 var mysqlPeers = []peer{
 	{name: ours, open: openLocker},
 	{name: "upsert", open: openMariaDBUpsert, mute: true},
+	{name: tickerName, open: openTableTicker},
 }
 
 // openMariaDB returns a pool that sends a statement in one round trip, as the backend's does.

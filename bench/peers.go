@@ -48,7 +48,7 @@ func (sys system) runs() []scenario {
 		runs = slices.Concat(runs, heldScenarios(sys.held))
 	}
 	if !sys.local {
-		runs = slices.Concat(runs, starvedScenarios)
+		runs = slices.Concat(runs, keepScenarios, starvedScenarios)
 	}
 	return runs
 }
@@ -103,6 +103,7 @@ type client interface {
 // held is one lock.
 type held struct {
 	unlock func() error
+	lost   func() error // why the lock has ended; only this library and the ticker have it
 }
 
 const ours = "locker"
@@ -119,7 +120,7 @@ func (c lockerClient) lock(ctx context.Context, key string) (held, error) {
 	if err != nil {
 		return held{}, err
 	}
-	return held{unlock: func() error { return l.Release(ctx) }}, nil
+	return held{unlock: func() error { return l.Release(ctx) }, lost: l.Err}, nil
 }
 
 func (c lockerClient) close() error { return c.Close() }

@@ -35,6 +35,7 @@ var postgresSystem = system{
 			return openLocker(ctx, u.String(), ttl)
 		}},
 		{name: "pg_advisory_lock", open: openAdvisory, mute: true},
+		{name: tickerName, open: openAdvisoryTicker},
 	},
 }
 

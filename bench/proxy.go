@@ -6,6 +6,7 @@ import (
 	"errors"
 	"io"
 	"log"
+	"math/rand/v2"
 	"net"
 	"regexp"
 	"strings"
@@ -14,7 +15,7 @@ import (
 	"time"
 )
 
-// A proxy forwards TCP connections, adds a round-trip time, and can simulate a stall or a slow link.
+// A proxy forwards TCP connections, adds a round-trip time, and can simulate a stall, a slow link or uneven replies.
 //
 // The whole delay is applied to the server's replies. Clients cannot tell that from half the delay
 // in each direction, and it incurs the timer's error only once.
@@ -26,6 +27,7 @@ type proxy struct {
 
 	sent           atomic.Int64 // bytes from clients
 	bytesPerSecond atomic.Int64 // the limit for all clients together; 0 for none
+	jitter         atomic.Int64 // the most nanoseconds that are added to a reply at random
 
 	mu   sync.Mutex
 	free time.Time // until when requests are held up
@@ -39,6 +41,11 @@ func (p *proxy) delay(d time.Duration) time.Duration {
 	d += max(p.free.Sub(now), 0)
 	p.free = now.Add(d)
 	return d
+}
+
+// replyDelay returns how long to hold back a reply. Those on one connection keep their order.
+func (p *proxy) replyDelay() time.Duration {
+	return p.rtt + time.Duration(rand.Int64N(p.jitter.Load()+1))
 }
 
 // admit waits until a request of n bytes may pass.
@@ -138,7 +145,7 @@ func (p *proxy) forward(ctx context.Context, client net.Conn, target string) {
 	inFlight := make(chan chunk, 1024)
 	p.wg.Go(func() {
 		defer close(inFlight)
-		read(server, func(data []byte) { inFlight <- chunk{bytes.Clone(data), time.Now().Add(p.rtt)} })
+		read(server, func(data []byte) { inFlight <- chunk{bytes.Clone(data), time.Now().Add(p.replyDelay())} })
 	})
 	for c := range inFlight {
 		if err := timer.sleepUntil(c.due); err != nil {

@@ -44,6 +44,7 @@ var redisSystem = system{
 		{name: "redislock", module: "github.com/bsm/redislock", open: openRedislock, mute: true},
 		{name: "redsync", module: "github.com/go-redsync/redsync/v4", open: openRedsync, mute: true},
 		{name: "rueidislock", module: "github.com/redis/rueidis", open: openRueidislock},
+		{name: tickerName, open: openRedisTicker},
 	},
 }
 

@@ -39,6 +39,7 @@ var redlockSystem = system{
 		{name: ours, open: openLocker},
 		{name: "redsync", module: "github.com/go-redsync/redsync/v4", open: openRedsyncOnAll(false), mute: true},
 		{name: "redsync-failfast", module: "github.com/go-redsync/redsync/v4", open: openRedsyncOnAll(true), mute: true},
+		{name: tickerName, open: openRedlockTicker},
 	},
 }
 

@@ -24,7 +24,20 @@ type scenario struct {
 	ownRTT  time.Duration // added by the scenario itself
 	alone   bool          // only this library is tried
 	steady  bool          // shows the same in each round: one is enough
-	run     func(ctx context.Context, b *bench, p peer) ([]float64, error)
+	// besideTicker means that only this library and the ticker are tried. No other scenario tries the ticker.
+	besideTicker bool
+	run          func(ctx context.Context, b *bench, p peer) ([]float64, error)
+}
+
+// tries reports whether the scenario applies to a peer.
+func (sc scenario) tries(p peer) bool {
+	switch p.name {
+	case ours:
+		return true
+	case tickerName:
+		return sc.besideTicker
+	}
+	return !sc.alone && !sc.besideTicker
 }
 
 // figure is one number of a scenario.

@@ -70,8 +70,8 @@ func (s *settings) trials(sys system, rtt time.Duration) []trial {
 			continue
 		}
 		peers := slices.DeleteFunc(slices.Clone(sys.peers), func(p peer) bool {
-			byDefault := s.all || sys.reference == "" || p.name == ours || p.name == sys.reference
-			return !s.peers.selects(p.name, byDefault) || sc.alone && p.name != ours
+			byDefault := s.all || sys.reference == "" || p.name == ours || p.name == sys.reference || p.name == tickerName
+			return !s.peers.selects(p.name, byDefault) || !sc.tries(p)
 		})
 		if len(peers) > 0 {
 			trials = append(trials, trial{sc, peers})

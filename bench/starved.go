@@ -4,15 +4,11 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"runtime"
-	"sync"
 	"sync/atomic"
 	"syscall"
 	"time"
 
 	"golang.org/x/sync/errgroup"
-
-	"github.com/locker/locker"
 )
 
 // A CPU limit lets a process use up its quota on all of its threads, and then stops it for the rest
@@ -25,12 +21,14 @@ const (
 // starvation is work that wants more processor time than its limit allows.
 type starvation struct {
 	millicores, goroutines int
+	locks                  int // of each holder
 	ttl                    time.Duration
 }
 
 var starvedScenarios = []scenario{
-	starvation{millicores: 250, goroutines: 64, ttl: longTTL}.scenario("starved"),
-	starvation{millicores: 100, goroutines: 40, ttl: time.Minute}.scenario("starved-long-ttl"),
+	starvation{millicores: 250, goroutines: 64, locks: 1, ttl: longTTL}.scenario("starved"),
+	starvation{millicores: 100, goroutines: 40, locks: 1, ttl: time.Minute}.scenario("starved-long-ttl"),
+	starvation{millicores: 250, goroutines: 64, locks: keptLocks, ttl: 50 * time.Second}.scenario("starved-many"),
 }
 
 const starvedHolders = 4
@@ -38,8 +36,8 @@ const starvedHolders = 4
 func (s starvation) scenario(name string) scenario {
 	return scenario{
 		name: name,
-		title: fmt.Sprintf("%d holders with %d busy goroutines, a CPU limit of %dm and a TTL of %v",
-			starvedHolders, s.goroutines, s.millicores, s.ttl),
+		title: fmt.Sprintf("%d locks in %d holders with %d busy goroutines, a CPU limit of %dm and a TTL of %v",
+			starvedHolders*s.locks, starvedHolders, s.goroutines, s.millicores, s.ttl),
 		figures: []figure{locksLost}, alone: true, steady: true, run: s.run,
 	}
 }
@@ -49,7 +47,10 @@ func (s starvation) run(ctx context.Context, b *bench, p peer) ([]float64, error
 	var lost atomic.Int32
 	var g errgroup.Group
 	for range b.small(starvedHolders, 1) {
-		j := job{Computes: true, TTL: s.ttl, Span: span, Key: b.key(), Goroutines: s.goroutines}
+		j := job{
+			TTL: s.ttl, Span: span, Key: b.key(), Goroutines: s.goroutines,
+			Locks: b.small(s.locks, 50), Spread: b.short(longTTL / 3),
+		}
 		g.Go(func() error {
 			w, err := b.worker(ctx, p, j)
 			if err != nil {
@@ -59,11 +60,9 @@ func (s starvation) run(ctx context.Context, b *bench, p peer) ([]float64, error
 			if err := w.ready(); err != nil {
 				return err
 			}
-			var kept bool
-			err = errors.Join(s.throttle(ctx, w, span), w.answer(&kept))
-			if !kept {
-				lost.Add(1)
-			}
+			var n int32
+			err = errors.Join(s.throttle(ctx, w, span), w.answer(&n))
+			lost.Add(n)
 			return err
 		})
 	}
@@ -85,28 +84,4 @@ func (s starvation) throttle(ctx context.Context, w *worker, span time.Duration)
 		settle(ctx, running)
 	}
 	return ctx.Err()
-}
-
-// compute is a worker that holds a lock while its goroutines are busy. It answers once it has the lock,
-// and then whether it has kept it.
-func compute(ctx context.Context, c client, j job, answer func(bool) error) error {
-	runtime.GOMAXPROCS(quotaThreads)
-	lock, err := c.lock(ctx, j.Key)
-	if err != nil {
-		return err
-	}
-	if err := answer(true); err != nil {
-		return err
-	}
-	end := time.Now().Add(j.Span)
-	var busy sync.WaitGroup
-	for range j.Goroutines {
-		busy.Go(func() {
-			for now := time.Now(); now.Before(end); {
-				now = time.Now()
-			}
-		})
-	}
-	busy.Wait()
-	return answer(!errors.Is(lock.unlock(), locker.ErrLost))
 }

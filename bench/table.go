@@ -48,6 +48,7 @@ var tablePeers = []peer{
 	{name: "upsert", open: openUpsert, mute: true},
 	{name: "statements", open: openStatements("exec"), mute: true},
 	{name: "statements-prepared", open: openStatements("cache_statement"), mute: true},
+	{name: tickerName, open: openTableTicker},
 }
 
 // startDurablePostgres starts a server in TMPDIR, or else in /var/tmp. Without TMPDIR, servertest would

@@ -2,6 +2,7 @@ package main
 
 import (
 	"bufio"
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -22,7 +23,8 @@ type job struct {
 	TTL, Span         time.Duration
 	Key               string
 	Goroutines        int
-	Computes          bool // it holds the key instead; see compute
+	Locks             int           // if not zero, it holds that many keys instead; see keep
+	Spread            time.Duration // over which it takes them
 }
 
 // worker is another process. It says a line when it is ready, contends when it is told to, and answers its shares. It ends
@@ -34,7 +36,7 @@ type worker struct {
 }
 
 func (b *bench) worker(ctx context.Context, p peer, j job) (*worker, error) {
-	j.System, j.Peer, j.URL = b.system.name, p.name, b.url
+	j.System, j.Peer, j.URL = b.system.name, p.name, cmp.Or(j.URL, b.url)
 	text, err := json.Marshal(j)
 	if err != nil {
 		return nil, err
@@ -94,11 +96,15 @@ func work(ctx context.Context, text string, in io.Reader, out io.Writer) error {
 	if err := pair(ctx, c, j.Key+"/warm/"+fmt.Sprint(os.Getpid())); err != nil {
 		return err
 	}
-	if j.Computes {
-		return compute(ctx, c, j, func(yes bool) error { return json.NewEncoder(out).Encode(yes) })
+	locks, err := takeLocks(ctx, c, j)
+	if err != nil {
+		return err
 	}
 	if err := json.NewEncoder(out).Encode(true); err != nil {
 		return err
+	}
+	if j.Locks > 0 {
+		return json.NewEncoder(out).Encode(keep(ctx, locks, j))
 	}
 	orders := bufio.NewScanner(in)
 	for orders.Scan() { // each line is an order to contend

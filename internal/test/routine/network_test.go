@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"cmp"
 	"context"
+	"math/rand/v2"
 	"net"
 	"sync"
 	"sync/atomic"
@@ -49,6 +50,7 @@ type network struct {
 	next   fault             // of the next request on any connection
 	resume time.Time         // requests are held back until then
 	lag    time.Duration     // of every reply
+	jitter time.Duration     // the most that is added to lag at random
 
 	quickLogins bool // a link has no lag before its first statementTag
 }
@@ -256,6 +258,13 @@ func (n *network) slow(d time.Duration) {
 	n.lag = d
 }
 
+// unsteady holds back each reply for a random time of up to d.
+func (n *network) unsteady(d time.Duration) {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	n.jitter = d
+}
+
 // speedUpLogins exempts logins from slow. It works only for a table, and without TLS.
 func (n *network) speedUpLogins() {
 	n.mu.Lock()
@@ -269,7 +278,7 @@ func (n *network) lagOf(l *link) time.Duration {
 	if n.quickLogins && !l.sentStatement.Load() {
 		return 0
 	}
-	return n.lag
+	return n.lag + rand.N(n.jitter+1)
 }
 
 // freeze makes addr accept connections and ignore all traffic.

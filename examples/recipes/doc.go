@@ -1,6 +1,6 @@
-// Package recipes shows how to use locker with transactions, schedulers and migration tools. Copy
-// what you need.
+// Package recipes shows how to use locker with transactions, uploads, elections, schedulers and
+// migration tools. Copy what you need.
 //
-// Each recipe takes the lock around the work instead of implementing the other library's locker
+// A recipe for another library takes the lock around the work instead of implementing its locker
 // interface. Those interfaces cannot cancel the work when the lock is lost.
 package recipes

@@ -12,6 +12,10 @@ import (
 // Migrate applies the pending migrations on one host at a time. The others wait and then find nothing
 // to do. If the lock is lost, the context is canceled and the running migration rolls back.
 //
+// A commit that ctx cancels can still take effect, and goose offers no way to prevent that cancellation.
+// Migrate then keeps the lock for five more seconds, so that the next host does not repeat the migration.
+// Give ctx a deadline, or a frozen database keeps the lock held.
+//
 // MySQL and MariaDB commit DDL at once, so nothing rolls back there. Give each migration one statement
 // that is safe to repeat, such as CREATE TABLE IF NOT EXISTS.
 //
@@ -20,6 +24,9 @@ import (
 func Migrate(ctx context.Context, client *locker.Client, provider *goose.Provider) error {
 	return client.Do(ctx, "migrations", func(ctx context.Context, _ *locker.Lock) error {
 		_, err := provider.Up(ctx)
+		if err != nil && ctx.Err() != nil {
+			<-time.NewTimer(5 * time.Second).C // keeps the lock while a canceled commit ends
+		}
 		return err
 	}, locker.WithWait(10*time.Minute), locker.WithTTL(30*time.Second), locker.WithMargin(5*time.Second))
 }

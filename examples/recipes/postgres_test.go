@@ -7,6 +7,7 @@ import (
 	"net/url"
 	"sync"
 	"testing"
+	"time"
 
 	"github.com/pressly/goose/v3"
 
@@ -134,4 +135,34 @@ func TestMigrationKeepsItsLock(t *testing.T) {
 	must(t, migrate(nil))
 	must(t, migrate(nil)) // finds nothing to do
 	wantBalance(t, db, 1)
+}
+
+// The caller hangs up, and the commit arrives a second later. The next host must not repeat the migration.
+func TestMigrationOutlastsCanceledCommit(t *testing.T) {
+	servers := startServers(t)
+	s := newScene(t, servers, committing, callerHangsUp)
+	provider := func(h *host) *goose.Provider {
+		pay := &goose.GoFunc{RunTx: func(ctx context.Context, tx *sql.Tx) error {
+			_, err := tx.ExecContext(ctx, insertPayment, h.key, h.name)
+			return err
+		}}
+		p, err := goose.NewProvider(goose.DialectPostgres, h.db, nil, goose.WithGoMigrations(goose.NewGoMigration(1, pay, nil)))
+		must(t, err)
+		return p
+	}
+	first, second := provider(&s.host), provider(&s.second)
+	_, err := second.GetDBVersion(t.Context()) // creates goose's table, with a commit of its own
+	must(t, err)
+
+	ctx, hangUp := context.WithCancel(t.Context())
+	defer hangUp()
+	go s.run(ctx, func(ctx context.Context, h *host) error { return recipes.Migrate(ctx, h.client, first) })
+	s.awaitStep()
+	hangUp()
+	time.AfterFunc(time.Second, s.network.Heal)
+	must(t, recipes.Migrate(t.Context(), s.second.client, second))
+	s.awaitTransactions()
+	if payers := s.payers(); len(payers) != 1 {
+		t.Errorf("the migration was run by %v, want one host", payers)
+	}
 }

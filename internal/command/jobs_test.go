@@ -261,7 +261,7 @@ func testAnotherUsersRights(t *testing.T, script, warning string) {
 	}
 	signalTo(t, pid, unix.SIGKILL)
 	s.ends(76, "undone")
-	if said := s.err.String(); strings.Count(said, warning) != 1 {
+	if said := s.err.String(); strings.Count(said, warning) != 1 || !strings.Contains(said, "env_keep += LOCKER_URL") {
 		t.Errorf("it said %q", said)
 	}
 }

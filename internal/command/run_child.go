@@ -126,6 +126,6 @@ func reportTrouble(err error) {
 	case errors.Is(err, supervise.ErrNoTerminal):
 		printMessage("the command needs the terminal, but no shell can bring it to the foreground; add </dev/null")
 	default:
-		warn("%v and cannot be stopped, even if the lock is lost; run locker as that user, for example with sudo --preserve-env=LOCKER_URL", err)
+		warn("%v and cannot be stopped, even if the lock is lost; run locker as that user, for example with sudo and Defaults env_keep += LOCKER_URL in sudoers", err)
 	}
 }

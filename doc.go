@@ -11,7 +11,11 @@
 //	if err != nil {
 //		return err
 //	}
-//	defer client.Shutdown(context.Background())
+//	defer func() {
+//		ctx, cancel := context.WithTimeout(context.Background(), 10*time.Second)
+//		defer cancel()
+//		_ = client.Shutdown(ctx)
+//	}()
 //
 //	return client.Do(ctx, "invoice/42", func(ctx context.Context, lock *locker.Lock) error {
 //		return sendInvoice(ctx, lock.Token()) // ctx is canceled if the lock is lost

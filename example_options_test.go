@@ -152,7 +152,8 @@ func ExampleWithReleaseTimeout() {
 	// Output: the release will take at most a second
 }
 
-// If the lock was lost, the compensation runs once, after the work has returned.
+// If the lock was lost, the compensation runs once, after the work has returned. It may follow a
+// successful commit, so it must not remove anything that the work may have published.
 func ExampleWithCompensation() {
 	ctx := context.Background()
 	store, client := newExampleClient()
@@ -178,7 +179,7 @@ func ExampleWithCompensation() {
 	}
 
 	undo := func(_ context.Context, lost *locker.LostError) error {
-		return os.RemoveAll(tempFile(lost.Key, lost.Token)) // no other holder reads or writes this file
+		return os.RemoveAll(tempFile(lost.Key, lost.Token)) // no other holder and no commit refers to this file
 	}
 	err := client.Do(ctx, "export", export, locker.WithCompensation(undo))
 	if failed, ok := errors.AsType[*locker.DoError](err); ok && failed.Compensation != nil {

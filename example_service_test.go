@@ -147,6 +147,7 @@ func ExampleWithObserver() {
 	// <nil>
 }
 
+// Lead returns when the function resigns. A service that must always have a leader calls it in a loop.
 func ExampleClient_Lead() {
 	ctx := context.Background()
 	store, client := newExampleClient()
@@ -156,7 +157,7 @@ func ExampleClient_Lead() {
 		if token == 1 {
 			store.Lose("scheduler", locker.ReasonExpired) // Lead campaigns again
 		}
-		return ctx.Err() // returning while the lock is held resigns
+		return ctx.Err() // returning while the lock is held resigns, even with an error
 	}
 
 	err := client.Lead(ctx, "scheduler", func(ctx context.Context, lock *locker.Lock) error {
@@ -311,6 +312,7 @@ func ExampleClient_Break() {
 		fmt.Println(err)
 		return
 	}
+	defer func() { _ = lock.Release(ctx) }()
 	key, token := lock.Key(), lock.Token() // any process that knows these can free the lock
 	fmt.Println(client.Break(ctx, key, token))
 	fmt.Println("already free:", errors.Is(client.Break(ctx, key, token), locker.ErrLost))

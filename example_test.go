@@ -205,6 +205,7 @@ func ExampleAs() {
 	if err != nil {
 		log.Fatal(err)
 	}
+	defer func() { _ = lock.Release(ctx) }()
 
 	operator := decorator{store.Locker()} // As looks through Unwrap
 	if breaker, ok := locker.As[locker.Breaker](operator); ok {
@@ -257,13 +258,13 @@ func ExampleLock_Context() {
 func ExampleLock_Bind() {
 	_, client, lock := exampleLock()
 	defer client.Shutdown(context.Background())
+	defer func() { fmt.Println(lock.Release(context.Background())) }()
 	request, cancel := context.WithCancelCause(context.Background())
 	ctx, stop := lock.Bind(request)
 	defer stop()
 	cancel(errors.New("the client hung up"))
 	<-ctx.Done()
 	fmt.Println(context.Cause(ctx))
-	fmt.Println(lock.Release(context.Background()))
 	// Output:
 	// the client hung up
 	// <nil>

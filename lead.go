@@ -20,7 +20,8 @@ const maxLeadErrors = 3
 // [WithMaxHold] limits each term; pass it [NoLimit] to lift a Client's default. Followers can find
 // the leader with [Client.Watch]. Lead returns:
 //
-//   - fn's result, if fn returns while it still leads. The lock is released.
+//   - fn's result, if fn returns while it still leads. The lock is released. An error resigns too,
+//     even one from an outage of fn's own database. To stay a candidate, call Lead in a loop.
 //   - An error matching ctx's error when ctx is done, or ErrClosed after Shutdown or Close.
 //   - ErrHeld, at once, if ctx comes from work that holds the key.
 //   - An error other than an outage, such as a missing permission, if its first three campaigns all

@@ -16,6 +16,9 @@ import (
 // returns ctx's error. Those locks are still renewed until their work returns, and the Client closes
 // itself afterwards. Do not call Close in that case: it would release them at once.
 //
+// Give ctx a deadline. Otherwise a lock that is never released, as after a panic between Acquire and
+// Release, blocks Shutdown forever and is renewed meanwhile.
+//
 // Shutdown must not be called from work, a compensation or a callback, because it waits for them.
 func (c *Client) Shutdown(ctx context.Context) error {
 	for _, l := range c.refuse() {

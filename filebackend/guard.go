@@ -20,7 +20,7 @@ import (
 // cannot overwrite its successor's data, provided that all writers use a Guard.
 //
 // Guarded files are ordinary files that any program can read. The token for report.csv is stored
-// permanently in .report.csv.token.
+// permanently in .report.csv.token. To reset it, stop all writers and delete that file.
 type Guard struct{ dir string }
 
 // NewGuard returns a Guard for the files in dir, which must exist.

@@ -112,6 +112,7 @@ func Example_url() {
 	if err != nil {
 		log.Fatal(err)
 	}
+	defer func() { _ = lock.Release(ctx) }()
 
 	other, err := locker.Open(ctx, "mem://example")
 	if err != nil {
@@ -124,11 +125,11 @@ func Example_url() {
 	if err := lock.Release(ctx); err != nil {
 		log.Fatal(err)
 	}
-	lock, err = other.Acquire(ctx, "report", locker.WithNoWait())
+	next, err := other.Acquire(ctx, "report", locker.WithNoWait())
 	if err != nil {
 		log.Fatal(err)
 	}
-	fmt.Println(lock.Release(ctx))
+	fmt.Println(next.Release(ctx))
 	// Output:
 	// true
 	// <nil>

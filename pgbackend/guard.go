@@ -26,8 +26,14 @@ const GuardTable = `CREATE TABLE IF NOT EXISTS locker_guards (
 // [locker.ErrStaleToken] and the caller must roll back. It needs the table [GuardTable], which
 // it finds through search_path. All writers of a key must find the same table.
 //
-// Other writers with the same key wait until the transaction ends. Set
-// idle_in_transaction_session_timeout to about the TTL so that a frozen writer cannot block them.
+// The token counts only once the transaction commits. After a rollback, earlier holders can still write.
+//
+// Other writers with the same key wait until the transaction ends, even if they have the same token.
+// Above READ COMMITTED they then fail with a serialization error. The example for workers shows how
+// one holder can write in parallel.
+//
+// Set idle_in_transaction_session_timeout to about the TTL so that a frozen writer cannot block the
+// others. That does not end one that freezes during COPY or a large result; pg_terminate_backend does.
 func Guard(ctx context.Context, tx pgx.Tx, key string, token uint64) error {
 	return guard(ctx, InTx(tx), key, token)
 }

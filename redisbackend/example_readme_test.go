@@ -3,6 +3,7 @@ package redisbackend_test
 import (
 	"context"
 	"fmt"
+	"time"
 
 	"github.com/redis/go-redis/v9"
 
@@ -21,7 +22,11 @@ func Example_url() {
 		if err != nil {
 			return err
 		}
-		defer client.Shutdown(context.Background())
+		defer func() {
+			ctx, cancel := context.WithTimeout(context.Background(), 10*time.Second)
+			defer cancel()
+			_ = client.Shutdown(ctx)
+		}()
 
 		return client.Do(ctx, "invoice/42", func(ctx context.Context, lock *locker.Lock) error {
 			return sendInvoice(ctx, lock.Token()) // ctx is canceled if the lock is lost
@@ -52,7 +57,11 @@ func Example_existingClient() {
 		if err != nil {
 			return err
 		}
-		defer client.Shutdown(context.Background())
+		defer func() {
+			ctx, cancel := context.WithTimeout(context.Background(), 10*time.Second)
+			defer cancel()
+			_ = client.Shutdown(ctx)
+		}()
 
 		return client.Do(ctx, "invoice/42", sendInvoice)
 	}

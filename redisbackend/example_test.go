@@ -128,6 +128,7 @@ func ExampleBackend_Break() {
 		fmt.Println(err)
 		return
 	}
+	defer func() { _ = lock.Release(ctx) }()
 
 	lister, _ := locker.As[locker.Lister](client.Locker())
 	breaker, _ := locker.As[locker.Breaker](client.Locker())

@@ -28,8 +28,15 @@ const (
 // any read, with the token of a lock from any backend. If a higher token is recorded for the key, Guard
 // returns [locker.ErrStaleToken]. After any error the caller must roll back.
 //
-// Other guarded transactions on the key wait until this one ends, but renewals do not. Limit idle
-// transactions on the server, so that a frozen writer cannot block its successors.
+// The token counts only once the transaction commits. After a rollback, earlier holders can still write.
+//
+// Other guarded transactions on the key wait until this one ends, even if they have the same token, but
+// renewals do not. On PostgreSQL above READ COMMITTED, they then fail with a serialization error. An
+// example of pgbackend.Guard shows how one holder's workers can write in parallel.
+//
+// Limit idle transactions on the server, so that a frozen writer cannot block its successors. On
+// PostgreSQL, that does not end one that freezes during COPY or a large result; pg_terminate_backend does.
+//
 // Guard needs [PostgresGuardTable] or [MySQLGuardTable].
 func Guard(ctx context.Context, tx *sql.Tx, dialect Dialect, key string, token uint64) error {
 	return backend.Wrap(string(dialect), "guard", key, guard(ctx, tx, dialect, key, token))

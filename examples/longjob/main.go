@@ -47,12 +47,12 @@ func run(ctx context.Context, out io.Writer) error {
 	if err != nil {
 		return err
 	}
-	defer a.Shutdown(context.Background())
+	defer shutdown(a)
 	b, err := locker.New(store.Locker(), locker.WithHolder("B"))
 	if err != nil {
 		return err
 	}
-	defer b.Shutdown(context.Background())
+	defer shutdown(b)
 
 	importJob := job.Job{
 		Key: "import",
@@ -90,6 +90,12 @@ func run(ctx context.Context, out io.Writer) error {
 		return fmt.Errorf("expected a lost lock: %w", err)
 	}
 	return <-successor
+}
+
+func shutdown(client *locker.Client) {
+	ctx, cancel := context.WithTimeout(context.Background(), 10*time.Second)
+	defer cancel()
+	_ = client.Shutdown(ctx)
 }
 
 // connection is a backend whose renewals, releases and record writes fail while down is set.

@@ -26,7 +26,11 @@ func run(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	defer client.Shutdown(context.Background())
+	defer func() {
+		ctx, cancel := context.WithTimeout(context.Background(), 10*time.Second)
+		defer cancel()
+		_ = client.Shutdown(ctx)
+	}()
 
 	err = client.Do(ctx, "report", buildReport, locker.WithNoWait())
 	if errors.Is(err, locker.ErrHeld) {

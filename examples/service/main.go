@@ -54,7 +54,7 @@ func run(url, listen string, ttl time.Duration) error {
 
 	failed := make(chan error, 2)
 	go func() { failed <- server.ListenAndServe() }()
-	go func() { failed <- client.Lead(context.Background(), "service/leader", lead) }()
+	go func() { failed <- campaign(client) }()
 	select {
 	case err = <-failed:
 	case <-signaled.Done():
@@ -65,6 +65,20 @@ func run(url, listen string, ttl time.Duration) error {
 	ctx, cancel := context.WithTimeout(context.Background(), 20*time.Second)
 	defer cancel()
 	return errors.Join(err, server.Shutdown(ctx), client.Shutdown(ctx))
+}
+
+// campaign keeps this copy a candidate until the Client shuts down. Lead returns whenever lead does,
+// even with an error from its own database.
+func campaign(client *locker.Client) error {
+	retry := time.Tick(time.Second)
+	for {
+		err := client.Lead(context.Background(), "service/leader", lead)
+		if errors.Is(err, locker.ErrClosed) {
+			return err
+		}
+		slog.Error("no longer leading", "error", err)
+		<-retry
+	}
 }
 
 // lead does the leader's work until the term ends.

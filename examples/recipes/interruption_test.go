@@ -186,7 +186,8 @@ func (s *scene) checkPayments() error {
 func (s *scene) checkUnguardedPayments() error {
 	err := s.checkPayments()
 	commitIsLate := s.at == committing && slices.Contains([]interruption{lockIsLost, connectionBreaks, databaseFreezes}, s.how)
-	if commitIsLate && errors.Is(err, errPaidTwice) && s.result != nil {
+	callerWasTold := s.result != nil
+	if commitIsLate && callerWasTold && errors.Is(err, errPaidTwice) {
 		return nil
 	}
 	return err

@@ -31,11 +31,11 @@ func Transact(ctx context.Context, client *locker.Client, db *sql.DB, key string
 		if err := update(ctx, tx); err != nil {
 			return err
 		}
-		detach() // from here on, only the timer aborts
-		defer time.AfterFunc(20*time.Second, abort).Stop()
-		if err := ctx.Err(); err != nil {
-			return err
+		if ctx.Err() != nil || !detach() {
+			return ctx.Err()
 		}
+		timer := time.AfterFunc(20*time.Second, abort) // nothing else can abort the commit
+		defer timer.Stop()
 		return tx.Commit()
 	})
 }

@@ -13,7 +13,7 @@ import (
 func (l *Lock) startCleanup() {
 	l.state = stateCleaning
 	ranOut := !time.Now().Before(l.expiry())
-	expired := ranOut && !l.renewals.stray // a stray renewal may have extended the lease
+	expired := ranOut && !l.renewals.inDoubt // a renewal in doubt may have extended the lease
 	class := cleanupClass{shard: l.shard, expired: expired}
 	l.client.cleanups.add(l.ctx, class, l.settings.releaseTimeout, l.cleanUp)
 }

@@ -62,7 +62,7 @@ func (l *Lock) expiresBefore(t time.Time) bool { return l.expiry().Before(t) }
 func (l *Lock) canUseLongLease(renewalsStopped bool) bool {
 	// An earlier renewal could arrive after the long lease was granted, and shorten it to one TTL.
 	// Once renewals have stopped, nothing writes l.renewals.
-	if !renewalsStopped || l.renewals.stray {
+	if !renewalsStopped || l.renewals.inDoubt {
 		return false
 	}
 	return !l.client.freesOnDisconnect() // Close would have to wait for the whole lease

@@ -20,9 +20,9 @@ const maxReporting = 1024
 
 // renewalStatus records how a Lock's renewals have gone.
 type renewalStatus struct {
-	failed bool // a renewal has failed since the last success
-	warned bool // the warning has run since the last success
-	stray  bool // some renewal did not succeed, and may still reach the server; never reset
+	failed  bool // a renewal has failed since the last success
+	warned  bool // the warning has run since the last success
+	inDoubt bool // some renewal did not succeed, and may still reach the server; never reset
 }
 
 // renewer sends the requests that a Client's scheduler asks for, and applies their results to the
@@ -199,7 +199,7 @@ func (l *Lock) endAttempt(a *renewalAttempt, call renewalCall) renewal.Result {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if a.err != nil {
-		l.renewals.stray = true
+		l.renewals.inDoubt = true
 	}
 	l.loseIfDue(l.client.clock.Now())
 	if l.state == stateValid { // even a successful renewal cannot revive an ended lock

@@ -5,9 +5,9 @@ import (
 	"time"
 )
 
-// TurnsPerReply is how often a request and its reply may have to wait for a processor, on their way
+// SchedDelaysPerReply is how often a request and its reply may have to wait for a processor, on their way
 // through the goroutines of a backend and its driver.
-const TurnsPerReply = 6
+const SchedDelaysPerReply = 6
 
 // CatchUp is called before a timer gives up a connection. Time in which this process could not run is
 // no evidence against a connection, because the reply may have arrived without being read. So CatchUp
@@ -22,7 +22,7 @@ func catchUp(due time.Time, yield func()) {
 	if late := time.Since(due); late > 0 {
 		<-time.NewTimer(min(late, Silence)).C
 	}
-	for range TurnsPerReply {
+	for range SchedDelaysPerReply {
 		yield()
 	}
 }

@@ -7,7 +7,7 @@ import (
 
 // tick moves the entries that are due to their shards, and sends what the shards have room for.
 func (s *Scheduler[T]) tick() {
-	defer s.stalls.measureTurn() // last, so that it delays no request
+	defer s.stalls.measureSchedDelay() // last, so that it delays no request
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	now := time.Now()

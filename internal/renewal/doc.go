@@ -1,7 +1,7 @@
 // Package renewal decides when a Client renews its leases, and how many requests it has in flight.
 // It sends nothing itself, and a lease's expiry does not depend on it.
 //
-// Each lease is an [Entry], which moves between two places:
+// Each lease is an [Entry], which moves between these states:
 //
 //	            due                       room on the shard
 //	waiting ───────────► ready on a shard ─────────────────► sent in a Request

@@ -146,13 +146,13 @@ func TestEarliestDeadlineFirst(t *testing.T) {
 	faketime.Test(t, func(t *testing.T) {
 		var order []int
 		var mu sync.Mutex
-		turn := make(chan struct{})
+		proceed := make(chan struct{})
 		f := newFleet(t, 1, func(ctx context.Context, leases []*lease) error {
 			mu.Lock()
 			order = append(order, leases[0].id)
 			mu.Unlock()
 			select {
-			case <-turn:
+			case <-proceed:
 			case <-ctx.Done():
 			}
 			return nil
@@ -163,7 +163,7 @@ func TestEarliestDeadlineFirst(t *testing.T) {
 		}
 		f.until(interval + time.Millisecond)
 		for range renewal.MaxRequests {
-			turn <- struct{}{}
+			proceed <- struct{}{}
 			synctest.Wait()
 		}
 		if queued := order[renewal.MaxRequests:]; len(queued) != renewal.MaxRequests || !slices.IsSorted(queued) {

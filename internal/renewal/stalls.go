@@ -23,11 +23,11 @@ type stall struct {
 type stalls struct {
 	yield func() // runtime.Gosched, except in tests
 
-	mu       sync.Mutex    // never held for long, unlike the Scheduler's
-	alarm    time.Time     // when the timer should fire; zero if it is stopped
-	yielding time.Time     // when the yield in progress began; zero if there is none
-	turn     time.Duration // how long the latest yield took
-	longest  []stall       // those that no later one has matched, so their lengths fall
+	mu         sync.Mutex    // never held for long, unlike the Scheduler's
+	alarm      time.Time     // when the timer should fire; zero if it is stopped
+	yielding   time.Time     // when the yield in progress began; zero if there is none
+	schedDelay time.Duration // how long the latest yield took
+	longest    []stall       // those that no later one has matched, so their lengths fall
 }
 
 // setAlarm notes when the timer should fire next, or with a zero time that it has fired.
@@ -42,8 +42,8 @@ func (s *stalls) setAlarm(at time.Time) {
 	}
 }
 
-// measureTurn yields the processor, unless another call is doing so.
-func (s *stalls) measureTurn() {
+// measureSchedDelay yields the processor, unless another call is doing so.
+func (s *stalls) measureSchedDelay() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if !s.yielding.IsZero() {
@@ -54,7 +54,7 @@ func (s *stalls) measureTurn() {
 	s.yield()
 	s.mu.Lock()
 	s.record(time.Now())
-	s.turn = time.Since(s.yielding)
+	s.schedDelay = time.Since(s.yielding)
 	s.yielding = time.Time{}
 }
 
@@ -66,11 +66,11 @@ func (s *stalls) readUntil(now time.Time) time.Time { return now.Add(-s.ownDelay
 func (s *stalls) ownDelay(now time.Time) time.Duration {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	turn := s.turn
+	schedDelay := s.schedDelay
 	if !s.yielding.IsZero() {
-		turn = max(turn, now.Sub(s.yielding))
+		schedDelay = max(schedDelay, now.Sub(s.yielding))
 	}
-	return pace.TurnsPerReply * turn
+	return pace.SchedDelaysPerReply * schedDelay
 }
 
 // record notes the stall in progress, if there is one. The caller holds s.mu.

@@ -9,16 +9,16 @@ import (
 
 // The first request leaves after 5 s, and gets no reply.
 func TestRetryWaitsUntilTheReplyCouldBeRead(t *testing.T) {
-	for name, c := range map[string]struct{ turn, wantRetry, wantStalled time.Duration }{
+	for name, c := range map[string]struct{ schedDelay, wantRetry, wantStalled time.Duration }{
 		"idle":    {wantRetry: 2500 * time.Millisecond},
-		"busy":    {turn: 300 * time.Millisecond, wantRetry: 2500 * time.Millisecond, wantStalled: 300 * time.Millisecond},
-		"starved": {turn: time.Second, wantRetry: 6250 * time.Millisecond, wantStalled: time.Second},
+		"busy":    {schedDelay: 300 * time.Millisecond, wantRetry: 2500 * time.Millisecond, wantStalled: 300 * time.Millisecond},
+		"starved": {schedDelay: time.Second, wantRetry: 6250 * time.Millisecond, wantStalled: time.Second},
 	} {
 		faketime.Test(t, func(t *testing.T) {
 			const period = 5 * time.Second
 			sent := make(chan time.Time, 2)
 			s := New(1, func(r *Request[int]) { sent <- r.sent })
-			s.stalls.yield = func() { time.Sleep(c.turn) }
+			s.stalls.yield = func() { time.Sleep(c.schedDelay) }
 			var e Entry[int]
 			now := time.Now()
 			s.Add(t.Context(), &e, 0, Term{Start: now, Deadline: now.Add(3 * period), Interval: period, Period: period})
@@ -31,7 +31,7 @@ func TestRetryWaitsUntilTheReplyCouldBeRead(t *testing.T) {
 			}
 			s.Remove(&e)
 			s.Stop()
-			time.Sleep(2 * c.turn)
+			time.Sleep(2 * c.schedDelay)
 		})
 	}
 }
@@ -61,7 +61,7 @@ func TestEarlierStallsDoNotCount(t *testing.T) {
 		s := New(1, func(*Request[int]) {})
 		stallFor := func(d time.Duration) {
 			s.stalls.yield = func() { time.Sleep(d) }
-			s.stalls.measureTurn()
+			s.stalls.measureSchedDelay()
 		}
 		began := time.Now()
 		stallFor(time.Minute)

@@ -32,6 +32,10 @@ var outdated = map[*release]map[string]excuse{
 	release9: {
 		"client.TestExpirySaysWhy": stallLast,
 	},
+	release10: {
+		"etcdbackend.TestKeepalivesAreSpreadOverBoundedStreams": moreKeepalives,
+		"etcdbackend.TestExtendBatch":                           moreKeepalives,
+	},
 }
 
 // An excuse lets a test fail in one way.
@@ -72,6 +76,10 @@ var (
 	stallLast = excuse{
 		failure: `^got .*; the process was paused or too busy for at least 1m0s|^got time=\S+:03.000Z .*"renewal failed"`,
 		reason:  "the text of an expiry gives a stall last, after what became of the renewals",
+	}
+	moreKeepalives = excuse{
+		failure: `^\d+ keepalives are in flight, up to 16 on one stream|^two batches took 4 reads$`,
+		reason:  "etcd's batches and streams are twice as long, so that a Client keeps its locks on a slow server",
 	}
 	failedDial = excuse{
 		failure: `extend "k".*refused`,

@@ -27,16 +27,17 @@ type release struct {
 }
 
 var (
-	release1 = &release{commit: "2eec176188aaae0409340ab54ec6054b3d5d7eb7", format: 1, tags: "etcd,format1,noshared"}
-	release2 = &release{commit: "ccbf24b84ae84ecae7135206dc63c6c8edb16780", format: 2, tags: "noshared"}
-	release3 = &release{commit: "6cd1220f0a28308bdf2562c610075c8566159ee6", format: 3}
-	release4 = &release{commit: "aa30b7e540092d7d8afc8d558b750a5524aaa62f", format: 4}
-	release5 = &release{commit: "6ed6cea03965abffb9020cdfce44926808089a03", format: 5}
-	release6 = &release{commit: "95a3b80109f10acf94990273c3e40fd5156acbd7", format: 5}
-	release7 = &release{commit: "97ccf1a0c5387c4b9a806bd9d97b1ca78e1a2894", format: 5}
-	release8 = &release{commit: "acf0be7ea17a03e119d163425f7fba30b4f78f50", format: 5}
-	release9 = &release{commit: "d595ac4d888a72630e121d2e2ecd807bd1b14e51", format: 5}
-	releases = []*release{release1, release2, release3, release4, release5, release6, release7, release8, release9}
+	release1  = &release{commit: "2eec176188aaae0409340ab54ec6054b3d5d7eb7", format: 1, tags: "etcd,format1,noshared"}
+	release2  = &release{commit: "ccbf24b84ae84ecae7135206dc63c6c8edb16780", format: 2, tags: "noshared"}
+	release3  = &release{commit: "6cd1220f0a28308bdf2562c610075c8566159ee6", format: 3}
+	release4  = &release{commit: "aa30b7e540092d7d8afc8d558b750a5524aaa62f", format: 4}
+	release5  = &release{commit: "6ed6cea03965abffb9020cdfce44926808089a03", format: 5}
+	release6  = &release{commit: "95a3b80109f10acf94990273c3e40fd5156acbd7", format: 5}
+	release7  = &release{commit: "97ccf1a0c5387c4b9a806bd9d97b1ca78e1a2894", format: 5}
+	release8  = &release{commit: "acf0be7ea17a03e119d163425f7fba30b4f78f50", format: 5}
+	release9  = &release{commit: "d595ac4d888a72630e121d2e2ecd807bd1b14e51", format: 5}
+	release10 = &release{commit: "ca08d97363512204912326b7d594bf3122eb52c6", format: 5}
+	releases  = []*release{release1, release2, release3, release4, release5, release6, release7, release8, release9, release10}
 )
 
 var older = flag.Bool("older", false, "builds every release, and compares behavior with older ones than the latest")

@@ -310,6 +310,7 @@ func WithLogger(l *slog.Logger) Option {
 // The function runs without the lock, and another holder may already be working. It should undo
 // only what was done under lost.Key and lost.Token or, after [Client.DoAll], under
 // [CompensationTokens]. A token alone is not enough, because different keys can have equal tokens.
+// It must not remove what a commit may have published, even one that returned an error.
 // It must not undo writes from which the next holder may have resumed. It does not run if the process
 // dies, and a guard may reject its token. Package job covers these cases: it recovers under the next
 // holder's lock.

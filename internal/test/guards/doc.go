@@ -18,8 +18,8 @@
 //   - For a file, the step is under the flock of its token file. That holds up to 20 digits, and
 //     refuses all calls if it is damaged. No caller can name it as a guarded file. Checks: TestGuards,
 //     TestGuard.
-//   - A token file and its directory are synced before each access, even if an earlier call wrote the
-//     token. So a crash of the host cannot keep a write and forget its token. Checks:
+//   - A token file is written and synced with its directory before each access, even if it has that
+//     token already. So a crash of the host cannot keep a write and forget its token. Checks:
 //     TestGuardSyncsTheTokenBeforeItsUse.
 //   - On Redis, the step is one script, and the token is in one hash with the value. Tokens are
 //     compared by length and then as text, which is exact for every uint64. Checks: TestGuards.

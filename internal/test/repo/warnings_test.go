@@ -24,6 +24,8 @@ type textSource struct {
 var urlWarnings = []textSource{
 	{"internal/lockurl/mistakes.go", "warnings"},
 	{"internal/lockurl/mistakes.go", "StrayQuote"},
+	{"internal/lockurl/mistakes.go", "SecondQuestionMark"},
+	{"internal/lockurl/mistakes.go", "QuotedName"},
 	{"internal/lockurl/parse.go", "Parse"},
 }
 

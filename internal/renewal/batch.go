@@ -35,8 +35,10 @@ type reply struct {
 // adjust counts a reply, and shares the count among the shard's requests.
 func (b *batchSize) adjust(r reply) {
 	if !b.updated.IsZero() {
-		// At a steady rate, this decay leaves as many entries as one window has.
-		b.answered *= math.Exp(-float64(r.at.Sub(b.updated)) / float64(r.window))
+		// At a steady rate, this decay leaves as many entries as one window has. A long silence is
+		// a pause and not a lack of capacity, and all entries are due after it.
+		elapsed := min(r.at.Sub(b.updated), r.window/3)
+		b.answered *= math.Exp(-float64(elapsed) / float64(r.window))
 	}
 	b.updated = r.at
 	b.answered += float64(r.entries)

@@ -71,7 +71,7 @@ func (s *Scheduler[T]) serve(sh *shard[T], now time.Time) {
 		return
 	}
 	tolerance := blocked.term.tolerance()
-	sh.cancelOvertaken(s.stalls.readUntil(now))
+	sh.cancelOvertaken(blocked.term, s.stalls.readUntil(now))
 	silent := now.Sub(sh.silentSince) >= tolerance
 	if silent {
 		s.probe(sh, now)
@@ -88,7 +88,8 @@ func (s *Scheduler[T]) probe(sh *shard[T], now time.Time) {
 	}
 	if len(sh.running) == sh.limit {
 		oldest := sh.running[0]
-		if s.stalls.readUntil(now).Before(oldest.overdue) {
+		overdue := sh.overdueAt(sh.first(), oldest.sent) // by the TTL of the entry that needs the room
+		if s.stalls.readUntil(now).Before(overdue) {
 			return
 		}
 		oldest.cancel()
@@ -136,7 +137,6 @@ func (s *Scheduler[T]) send(sh *shard[T], entries []*Entry[T], now time.Time) {
 	r.shard = sh
 	r.retry = retry
 	r.term = first.term
-	r.overdue = sh.overdueAt(first, now)
 	r.maxLatency = 2*sh.latency + r.term.tolerance() // one stall does not make the server slow
 	sh.start(r)
 	s.start(r)

@@ -13,8 +13,8 @@
 // process is too busy to have read the reply, the retry waits.
 //
 // One rule sizes the batches. A shard's requests together carry as many entries as the server has
-// answered in the last window, which is a seventh of the TTL plus the process's own delay. So batches
-// grow while replies take less than a window, however uneven they are, and shrink while they take more.
+// answered in the last window. That is a seventh of the TTL, or more for a distant server or a busy
+// process, so batches shrink only while replies take longer than that, however uneven they are.
 //
 // Each shard also limits its load in these ways:
 //

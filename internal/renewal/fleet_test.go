@@ -19,6 +19,7 @@ const (
 type lease struct {
 	id       int
 	shard    string
+	ttl      time.Duration
 	entry    renewal.Entry[*lease]
 	deadline time.Time // guarded by fleet.mu
 	expiry   *time.Timer
@@ -74,13 +75,15 @@ func (f *fleet) until(at time.Duration) {
 }
 
 func (l *lease) term(start time.Time) renewal.Term {
-	return renewal.Term{Start: start, Deadline: start.Add(ttl), Interval: interval, Period: interval, Shard: l.shard}
+	return renewal.Term{Start: start, Deadline: start.Add(l.ttl), Interval: l.ttl / 3, Period: l.ttl / 3, Shard: l.shard}
 }
 
 // hold adds n leases on a shard.
-func (f *fleet) hold(n int, shard string) {
+func (f *fleet) hold(n int, shard string) { f.holdWithTTL(n, shard, ttl) }
+
+func (f *fleet) holdWithTTL(n int, shard string, ttl time.Duration) {
 	for range n {
-		l := &lease{id: len(f.leases), shard: shard, deadline: time.Now().Add(ttl)}
+		l := &lease{id: len(f.leases), shard: shard, ttl: ttl, deadline: time.Now().Add(ttl)}
 		f.leases = append(f.leases, l)
 		l.expiry = time.AfterFunc(ttl, func() {
 			f.Remove(&l.entry)
@@ -105,7 +108,7 @@ func (f *fleet) send(r *renewal.Request[*lease]) {
 			results[i].Outcome = renewal.Failed
 		default:
 			results[i] = renewal.Result{Outcome: renewal.Renewed, Term: l.term(start)}
-			if end := start.Add(ttl); end.After(l.deadline) {
+			if end := start.Add(l.ttl); end.After(l.deadline) {
 				l.deadline = end
 				l.expiry.Reset(time.Until(end))
 			}

@@ -24,7 +24,6 @@ type Request[T any] struct {
 	shard      *shard[T]     // whose limits it counts against
 	retry      bool          // its first entry had already been tried in this term
 	term       Term          // of its first entry
-	overdue    time.Time     // when that entry is due for a retry
 	maxLatency time.Duration // the highest latency that the reply can establish
 }
 

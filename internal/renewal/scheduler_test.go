@@ -142,6 +142,25 @@ func TestSlowServerIsGivenTime(t *testing.T) {
 	})
 }
 
+// The long leases fill the shard with requests that hang, and that will not be overdue for 50 s.
+func TestShortLeaseDoesNotWaitForALongOne(t *testing.T) {
+	faketime.Test(t, func(t *testing.T) {
+		const longTTL, from, to = 5 * time.Minute, 91 * time.Second, 96 * time.Second
+		var f *fleet
+		f = newFleet(t, 64, func(ctx context.Context, _ []*lease) error {
+			if now := f.now(); now >= from && now < to {
+				return sleep(ctx, time.Hour)
+			}
+			return nil
+		})
+		f.holdWithTTL(5000, "", longTTL)
+		f.until(from + time.Second)
+		f.hold(1, "")
+		f.until(to + 2*ttl)
+		atMost(t, "lost", f.losses(nil), 0)
+	})
+}
+
 func TestEarliestDeadlineFirst(t *testing.T) {
 	faketime.Test(t, func(t *testing.T) {
 		var order []int

@@ -72,6 +72,17 @@ func stalling(length, period time.Duration) trouble {
 	}
 }
 
+// pausing holds up all requests between two times, which count from the start of the trouble.
+func pausing(from, to time.Duration) trouble {
+	return func(s *server, _ []*lease) time.Duration {
+		now := time.Since(s.begins)
+		if now < from {
+			return 0
+		}
+		return max(to-now, 0)
+	}
+}
+
 // perLease takes a time for each lease of a request, and works on any number of requests at once.
 func perLease(cost time.Duration) trouble {
 	return func(_ *server, leases []*lease) time.Duration { return time.Duration(len(leases)) * cost }

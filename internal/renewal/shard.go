@@ -104,12 +104,13 @@ func (sh *shard[T]) tooLate(e *Entry[T], now time.Time) bool {
 	return ready > room && left < needed
 }
 
-// overdueAt returns when to try e again if a request sent now gets no reply. On a server that is known
-// to be slow, that is after twice its latency, because an earlier retry would only add load. A latency
-// counts for at most one period, so that the lease has time left for the retry.
-func (sh *shard[T]) overdueAt(e *Entry[T], now time.Time) time.Time {
-	slowReply := min(2*sh.latency, e.term.Period)
-	return now.Add(max(e.term.timeout(now), slowReply))
+// slowReply returns how long a reply may take on a server that is known to be slow: twice its latency,
+// but at most one period, so that the lease has time left for a retry.
+func (sh *shard[T]) slowReply(term Term) time.Duration { return min(2*sh.latency, term.Period) }
+
+// overdueAt returns when to try e again if a request gets no reply. An earlier retry would only add load.
+func (sh *shard[T]) overdueAt(e *Entry[T], sent time.Time) time.Time {
+	return sent.Add(max(e.term.timeout(sent), sh.slowReply(e.term)))
 }
 
 // isOvertaken reports whether a request that was sent well after r has had its reply.
@@ -122,12 +123,13 @@ func (sh *shard[T]) isWorkingToward(r *Request[T], tolerance time.Duration, now 
 	return replying && !sh.isOvertaken(r)
 }
 
-// cancelOvertaken cancels the requests that have been overtaken and are not merely slow.
-func (sh *shard[T]) cancelOvertaken(now time.Time) {
+// cancelOvertaken makes room for an entry with the given term. It cancels the requests that have been
+// overtaken and are not merely slow.
+func (sh *shard[T]) cancelOvertaken(term Term, now time.Time) {
+	patience := max(term.tolerance(), sh.slowReply(term))
 	for _, r := range sh.running {
-		slowReply := max(2*sh.latency, r.term.tolerance())
-		stuck := now.Sub(r.sent) >= slowReply || !now.Before(r.overdue)
-		if !stuck || !sh.isOvertaken(r) {
+		stuck := sh.isOvertaken(r) && now.Sub(r.sent) >= patience
+		if !stuck {
 			break // the rest are younger
 		}
 		r.cancel()

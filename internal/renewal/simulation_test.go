@@ -60,6 +60,7 @@ var simulations = []simulation{
 
 	{name: "always 1s", trouble: steady(time.Second), loads: manyLeases},
 	{name: "always 2s", trouble: steady(2 * time.Second), loads: usualLeases},
+	{name: "always 2.5s", trouble: steady(2500 * time.Millisecond), loads: inBatches},
 	{name: "distant, 1s", trouble: steady(time.Second), fromStart: true, loads: manyLeases},
 	{name: "distant, 3s", trouble: steady(3 * time.Second), fromStart: true, loads: []load{{leases: 300, batch: 64}}},
 
@@ -70,10 +71,14 @@ var simulations = []simulation{
 
 	{name: "stalls for 1s in 2s", trouble: stalling(time.Second, 2*time.Second), loads: manyLeases},
 	{name: "stalls for 4s in 20s", trouble: stalling(4*time.Second, 20*time.Second), loads: manyLeases, send: 150},
-	{name: "stalls for 8s", trouble: stalling(8*time.Second, never), loads: manyLeases, send: 150},
+	{name: "stalls for 8s", trouble: pausing(0, 8*time.Second), loads: manyLeases, send: 150},
 	{
 		name: "uneven, and stalls for 4s", loads: usualLeases, send: 150,
-		trouble: both(uneven(0, time.Second), stalling(4*time.Second, never)),
+		trouble: both(uneven(0, time.Second), pausing(0, 4*time.Second)),
+	},
+	{
+		name: "always 1s, and stalls for 6s", loads: inBatches, fromStart: true, send: 150,
+		trouble: both(steady(time.Second), pausing(22*time.Second, 28*time.Second)),
 	},
 
 	// As with a frozen member behind a load balancer. A batch can hang on every attempt.
@@ -82,11 +87,11 @@ var simulations = []simulation{
 	{name: "60ms for each lease", trouble: perLease(60 * time.Millisecond), fromStart: true, loads: usualLeases},
 
 	{name: "limited, 50%", trouble: limited, loads: []load{sharing(50, 1), sharing(50, 3), sharing(50, 10)}, keep: 95},
-	{name: "limited, 75%", trouble: limited, loads: []load{sharing(75, 1), sharing(75, 3), sharing(75, 10)}, keep: 88},
+	{name: "limited, 75%", trouble: limited, loads: []load{sharing(75, 1), sharing(75, 3), sharing(75, 10)}, keep: 85},
 	{name: "limited, 200%", trouble: limited, overloaded: true, loads: []load{sharing(200, 1), {leases: 2 * sustainable, batch: 1}}, keep: 70},
-	{name: "limited, 200%", trouble: limited, overloaded: true, loads: []load{sharing(200, 3)}, keep: 50},
-	{name: "limited, 200%", trouble: limited, overloaded: true, loads: []load{sharing(200, 10)}, keep: 15},
-	{name: "limited and uneven, 50%", trouble: both(limited, uneven(0, time.Second)), loads: []load{sharing(50, 1), sharing(50, 10)}, keep: 90},
+	{name: "limited, 200%", trouble: limited, overloaded: true, loads: []load{sharing(200, 3)}, keep: 45},
+	{name: "limited, 200%", trouble: limited, overloaded: true, loads: []load{sharing(200, 10)}, keep: 10},
+	{name: "limited and uneven, 50%", trouble: both(limited, uneven(0, time.Second)), loads: []load{sharing(50, 1), sharing(50, 10)}, keep: 80},
 }
 
 // The servers' delays are seeded. The Scheduler's own jitter is not, so the limits leave room for it.

@@ -47,8 +47,8 @@ func (t Term) moment() time.Duration { return t.Period / momentDivisor }
 func (t Term) tolerance() time.Duration { return t.Period / toleranceDivisor }
 
 // window returns how much of the server's work a shard may have in flight: a seventh of the TTL, because
-// replies routinely take up to an eighth. A longer window would cost leases on a full server, where
-// each must be sent that much sooner. Only a distant server gets one.
+// replies routinely take up to an eighth. More would cost leases on a full server, where each must be
+// sent that much sooner. But a distant server's window must exceed its round trip.
 func (t Term) window(roundTrip time.Duration) time.Duration {
 	ttl := 3 * t.Period
 	return max(ttl/7, roundTrip*5/4)

@@ -75,8 +75,8 @@ type Job struct {
 	// to backfill a day, pass its noon and not its midnight.
 	At time.Time
 	// Force runs the work even if its period has succeeded or a newer one has begun, for example to
-	// backfill. Newer successes stay on record, unless the run repairs it; see [ErrFuture]. The period
-	// counts as unfinished until this run succeeds.
+	// backfill. Newer successes stay on record, unless the run repairs the record; see [ErrFuture]. The
+	// period counts as unfinished until this run succeeds.
 	//
 	// Finish the current period before you backfill another. The record has only one checkpoint, so a
 	// backfill that saves its own makes the unfinished period start over.

@@ -16,7 +16,7 @@ var errEscape = errors.New("the URL has an invalid escape: write % as %25")
 var localPath = regexp.MustCompile(`^(?://localhost|//)?/[^/:][^:]*$`)
 
 // variableInUser matches ${NAME} or {{ name }} before the host. A brace is never valid there.
-var variableInUser = regexp.MustCompile(`^[^/?#]*(?:\$\{\w[^}]*\}|\{\{[^}]+\}\}).*@`)
+var variableInUser = regexp.MustCompile(`^[^/?#]*(?:\$\{\w[^}]*\}|\{\{[^}]+\}\})[^?]*@`)
 
 // parseSyntax is [url.Parse] with host lists, and with errors that do not quote the URL.
 func parseSyntax(scheme, rest string) (*url.URL, error) {

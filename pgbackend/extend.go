@@ -13,7 +13,7 @@ import (
 	"github.com/locker/locker/pgbackend/internal/wire"
 )
 
-// batchLimit is the most leases that ExtendBatch accepts. They cost the server no more than one.
+// batchLimit is the most leases that ExtendBatch accepts. Any number costs one heartbeat for each session.
 const batchLimit = 512
 
 // Extend implements [locker.Locker].

@@ -18,7 +18,7 @@ import (
 // MySQL's driver cannot abort a commit, so give it a readTimeout.
 func Transact(ctx context.Context, client *locker.Client, db *sql.DB, key string, update func(context.Context, *sql.Tx) error) error {
 	return client.Do(ctx, key, func(ctx context.Context, _ *locker.Lock) error {
-		ctx, cancel := context.WithTimeout(ctx, 20*time.Second)
+		ctx, cancel := context.WithTimeout(ctx, 20*time.Second) // more than your slowest update
 		defer cancel()
 		txCtx, abort := context.WithCancel(context.WithoutCancel(ctx))
 		defer abort()
@@ -34,7 +34,7 @@ func Transact(ctx context.Context, client *locker.Client, db *sql.DB, key string
 		if ctx.Err() != nil || !detach() {
 			return ctx.Err()
 		}
-		timer := time.AfterFunc(20*time.Second, abort) // nothing else can abort the commit
+		timer := time.AfterFunc(20*time.Second, abort) // now only this can abort the commit
 		defer timer.Stop()
 		return tx.Commit()
 	})

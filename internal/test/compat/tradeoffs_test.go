@@ -63,11 +63,13 @@ type tradeoff struct {
 //     or waited for, unlike in ca08d97. Only the job gets the terminal's signal, so the code is the only evidence.
 //   - A job's grace period after a revocation ends at the lock's deadline, because "break --safe" keeps the key
 //     no longer.
-//   - If a server can renew only half of a Client's locks, the Client keeps 77% of those, and not 89% as in ca08d97.
-//     Three simulated clients that share such a server keep about five points less. A full server looks like a slow one,
-//     on which ca08d97 lost locks that could all have been renewed.
+//   - If a server can renew only half of a Client's locks, the Client keeps 77% of those on Redis, and not 89% as in
+//     ca08d97. Three simulated clients that share such a server keep up to ten points less. A full server looks like
+//     a slow one, on which ca08d97 lost locks that could all have been renewed.
 //   - If all of a shard's requests hang, the first probe waits until one is overdue, which takes a sixth of the TTL
 //     instead of a 24th. In ca08d97, probes canceled requests that were only slow.
+//   - Advisory locks are renewed in batches, unlike in ca08d97. So a Release may first wait for its batch's reply,
+//     as on the other backends. With a goroutine for each renewal, a busy process lost locks.
 var tradeoffs = []tradeoff{
 	{
 		release3, `^permits/wrapped/free=0/`, requests,

@@ -3,6 +3,7 @@ package etcdbackend_test
 import (
 	"context"
 	"io"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -87,7 +88,7 @@ func TestKeepalivesAreSpreadOverBoundedStreams(t *testing.T) {
 		},
 	}
 	b := shared(t).dial(keepalives.on("LeaseKeepAlive"))
-	leases := acquireMany(t, b, 1100)
+	leases := slices.Repeat(acquireMany(t, b, 16), 70) // enough for 70 streams
 	on.Store(true)
 	done := make(chan []locker.ExtendResult, 1)
 	go func() { done <- b.ExtendBatch(t.Context(), leases) }()

@@ -78,7 +78,7 @@ func TestStalledAcquiresAreBoundedAndDoNotBlockHeldLocks(t *testing.T) {
 // Followers keep waiting for the keepalives that they forwarded to a leader that has gone silent.
 func TestElectionFreesTheSlotsOfKeepalives(t *testing.T) {
 	t.Parallel()
-	const slots = 32
+	const slots = 64
 	var silent, elected atomic.Bool
 	var ahead atomic.Uint64 // added to the server's term
 	var forwarded atomic.Int32
@@ -101,7 +101,7 @@ func TestElectionFreesTheSlotsOfKeepalives(t *testing.T) {
 		}
 		return err
 	}))
-	leases := acquireMany(t, b, slots*8)
+	leases := slices.Repeat(acquireMany(t, b, 16), slots)
 	for _, terms := range []uint64{10, 0} { // the cluster is rebuilt, and its terms start again
 		ahead.Store(terms)
 		must(t, errOf(b.Extend(t.Context(), leases[0])))

@@ -34,6 +34,7 @@ var outdated = map[*release]map[string]excuse{
 	},
 	release10: {
 		"etcdbackend.TestKeepalivesAreSpreadOverBoundedStreams": moreKeepalives,
+		"etcdbackend.TestElectionFreesTheSlotsOfKeepalives":     moreKeepalives,
 		"etcdbackend.TestExtendBatch":                           moreKeepalives,
 	},
 }
@@ -78,7 +79,7 @@ var (
 		reason:  "the text of an expiry gives a stall last, after what became of the renewals",
 	}
 	moreKeepalives = excuse{
-		failure: `^\d+ keepalives are in flight, up to 16 on one stream|^two batches took 4 reads$`,
+		failure: `^\d+ keepalives are in flight, up to 16 |^two batches took 4 reads$|until every slot is taken$`,
 		reason:  "etcd's batches and streams are twice as long, so that a Client keeps its locks on a slow server",
 	}
 	failedDial = excuse{

@@ -159,7 +159,7 @@ func (s *state) checkClock(j Job, now time.Time) error {
 	}
 	if j.length() != "" && isFuture(s.NewestPeriod, now, j.Offset) {
 		return fmt.Errorf("%w: the period %s has begun, but this host's time is %s; correct the clock if it is wrong, and then "+
-			"force the current period (Job.Force without At or Period, or --force without --period)",
+			"force the current period (Job.Force without At or Period, or without --period and with --force before --)",
 			ErrFuture, s.NewestPeriod, now.UTC().Format(time.RFC3339))
 	}
 	return nil

@@ -43,8 +43,11 @@ type simulation struct {
 var (
 	fewLeases   = []load{{leases: 1, batch: 1}, {leases: 4, batch: 64}}
 	usualLeases = append([]load{
-		{leases: 300, batch: 1}, {leases: 300, batch: 64},
-		{leases: 1000, batch: 1}, {leases: 1000, batch: 128}, {leases: 1000, batch: 512},
+		{leases: 300, batch: 1},
+		{leases: 300, batch: 64},
+		{leases: 1000, batch: 1},
+		{leases: 1000, batch: 128},
+		{leases: 1000, batch: 512},
 	}, fewLeases...)
 	manyLeases = append([]load{{leases: 5000, batch: 128}, {leases: 10_000, batch: 512}}, usualLeases...)
 	inBatches  = []load{{leases: 300, batch: 64}, {leases: 1000, batch: 128}, {leases: 1000, batch: 512}}

@@ -68,6 +68,8 @@ type tradeoff struct {
 //     a slow one, on which ca08d97 lost locks that could all have been renewed.
 //   - If all of a shard's requests hang, the first probe waits until one is overdue, which takes a sixth of the TTL
 //     instead of a 24th. In ca08d97, probes canceled requests that were only slow.
+//   - If replies take a second and the server also pauses for 8 s, a simulated Client can lose twice as many locks
+//     as in ca08d97. Larger batches after the pause would flood a full server that several Clients share.
 //   - Advisory locks are renewed in batches, unlike in ca08d97. So a Release may first wait for its batch's reply,
 //     as on the other backends. With a goroutine for each renewal, a busy process lost locks.
 var tradeoffs = []tradeoff{

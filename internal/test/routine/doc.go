@@ -7,5 +7,7 @@
 // With TLS it plays only the events that a client then notices differently, unless you pass -all-with-tls.
 // With -v, TestRoutineEvents shows each scene that it leaves out as a skip.
 //
+// TestFleet takes 40 Clients through a pause and a restart, and counts what they cost the server.
+//
 // Kubernetes and S3 get the events of the network from the conformance checks named routine-*.
 package routine

@@ -43,7 +43,11 @@ func (s *scene) keepMany() error {
 	s.net.unsteady(time.Second)
 	defer s.net.unsteady(0)
 	time.Sleep(2 * ttl)
+	return losses(locks)
+}
 
+// losses returns an error if any of the locks is lost.
+func losses(locks []*locker.Lock) error {
 	var lost []error
 	for _, l := range locks {
 		if err := l.Err(); err != nil {

@@ -20,6 +20,7 @@ import (
 	"github.com/locker/locker"
 	"github.com/locker/locker/etcdbackend/internal/keepalive"
 	"github.com/locker/locker/etcdbackend/internal/lease"
+	"github.com/locker/locker/etcdbackend/internal/login"
 	"github.com/locker/locker/etcdbackend/internal/queue"
 	"github.com/locker/locker/etcdbackend/internal/rpc"
 	"github.com/locker/locker/etcdbackend/internal/watch"
@@ -70,6 +71,7 @@ type Backend struct {
 
 	gate     *backend.Gate
 	conn     *rpc.Conn
+	token    *login.Token
 	leases   *lease.Pool
 	queues   *queue.Store
 	watcher  *watch.Watcher
@@ -84,6 +86,7 @@ type Backend struct {
 //
 // Set the client's DialKeepAliveTime, for example to 10 s, so that it detects dead connections.
 // Do not give it an interceptor that retries writes: a repeated release looks like a lost lock.
+// If it has a password, keepalives bypass its stream interceptors, unless they fail without them.
 //
 // New fails if no server is reachable, if the endpoints belong to different clusters, if the user
 // cannot write under the prefix, if the endpoint is etcd's grpc-proxy, or if the client is the
@@ -105,14 +108,17 @@ func newBackend(ctx context.Context, client *clientv3.Client, opts Options, clk 
 	case strings.ContainsFunc(opts.Prefix, unicode.IsControl):
 		return nil, errors.New("the prefix contains control characters")
 	}
-	conn := rpc.NewConn(client)
+	conn, gate := rpc.NewConn(client), backend.NewGate()
+	token := login.NewToken(client, gate)
+	conn.Token = token
 	b := &Backend{
 		client:  client,
 		id:      rand.Text()[:16], // 80 bits
 		opened:  time.Now(),
-		gate:    backend.NewGate(),
+		gate:    gate,
+		token:   token,
 		conn:    conn,
-		leases:  lease.NewPool(pb.NewLeaseClient(client.ActiveConnection()), conn, clk),
+		leases:  lease.NewPool(pb.NewLeaseClient(client.ActiveConnection()), token, conn, clk),
 		queues:  queue.NewStore(client, conn, cmp.Or(strings.Clone(opts.Prefix), DefaultPrefix)),
 		watcher: watch.New(client),
 	}
@@ -160,6 +166,11 @@ func (b *Backend) refuseProxy(ctx context.Context) error {
 		return keepalive.ErrProxy
 	}
 	_, err = b.leases.KeepAlive(ctx, clientv3.NoLease)
+	// A gateway may require a header that one of the application's interceptors adds.
+	refused := err != nil && !errors.Is(err, locker.ErrUnavailable)
+	if refused && b.token.UseInterceptors() {
+		_, err = b.leases.KeepAlive(ctx, clientv3.NoLease)
+	}
 	return err
 }
 

@@ -60,6 +60,12 @@ func TestKeepaliveStreamHangsAndNextOneFails(t *testing.T) {
 // A follower forwards the keepalives of one stream to the leader one at a time.
 func TestKeepalivesAreSpreadOverBoundedStreams(t *testing.T) {
 	t.Parallel()
+	t.Run("few", func(t *testing.T) { wantSpread(t, 32, 32, 8) })
+	t.Run("many", func(t *testing.T) { wantSpread(t, 70*16, 1024, 16) })
+}
+
+// wantSpread renews a number of leases at once, and checks how their keepalives fill the streams.
+func wantSpread(t *testing.T, renewed, inFlight, onOneStream int) {
 	var on atomic.Bool
 	var mu sync.Mutex
 	perStream := map[int32]int{}
@@ -88,13 +94,13 @@ func TestKeepalivesAreSpreadOverBoundedStreams(t *testing.T) {
 		},
 	}
 	b := shared(t).dial(keepalives.on("LeaseKeepAlive"))
-	leases := slices.Repeat(acquireMany(t, b, 16), 70) // enough for 70 streams
+	leases := slices.Repeat(acquireMany(t, b, 16), renewed/16)
 	on.Store(true)
 	done := make(chan []locker.ExtendResult, 1)
 	go func() { done <- b.ExtendBatch(t.Context(), leases) }()
-	eventually(t, "the lane is full", func() bool { all, _ := sent(); return all >= 1024 })
-	if all, most := sent(); all != 1024 || most != 16 {
-		t.Errorf("%d keepalives are in flight, up to %d on one stream; want 1024 and 16", all, most)
+	eventually(t, "the keepalives are sent", func() bool { all, _ := sent(); return all >= inFlight })
+	if all, most := sent(); all != inFlight || most != onOneStream {
+		t.Errorf("%d keepalives are in flight, up to %d on one stream; want %d and %d", all, most, inFlight, onOneStream)
 	}
 	close(resumed)
 	for _, r := range servertest.Receive(t, done) {

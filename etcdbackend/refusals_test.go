@@ -127,16 +127,13 @@ func TestLoginGetsPastAMemberWithoutALeader(t *testing.T) {
 	go func() { _ = leaderless.Serve(listener) }()
 	defer leaderless.Stop()
 
-	// The healthy server stands for the other two members.
-	_, port, _ := net.SplitHostPort(f.server.Addr)
-	rawURL := strings.Replace(f.urlAs("writer"), "@", "@"+listener.Addr().String()+",localhost:"+port+",", 1)
+	rawURL := strings.Replace(f.urlAs("writer"), "@", "@"+listener.Addr().String()+",", 1)
 	b := etcdtest.Open(t, rawURL, locker.Config{
 		Dial: func(ctx context.Context, network, addr string) (net.Conn, error) {
 			if addr != listener.Addr().String() { // so that the login reaches the other one first
 				if err := await(ctx, asked.Done()); err != nil {
 					return nil, err
 				}
-				addr = f.server.Addr
 			}
 			return new(net.Dialer).DialContext(ctx, network, addr)
 		},

@@ -14,6 +14,7 @@ import (
 	"google.golang.org/grpc/backoff"
 
 	"github.com/locker/locker"
+	"github.com/locker/locker/etcdbackend/internal/login"
 	"github.com/locker/locker/etcdbackend/internal/rpc"
 	"github.com/locker/locker/internal/backend/urlparam"
 )
@@ -73,17 +74,22 @@ func open(ctx context.Context, cfg locker.Config) (locker.Locker, error) {
 	if err != nil {
 		return nil, wrap(ctx, "open", "", err)
 	}
+	stopLogins := login.Share(client)
+	closeClient := func() error {
+		defer stopLogins()
+		return client.Close()
+	}
 	opts := Options{Logger: cfg.Logger}
 	if path := strings.Trim(cfg.URL.Path, "/"); path != "" {
 		opts.Prefix = path + "/"
 	}
 	b, err := New(ctx, client, opts)
 	if err != nil {
-		_ = client.Close()
+		_ = closeClient()
 		return nil, err
 	}
 	opened.Store(true)
-	b.closeClient = client.Close
+	b.closeClient = closeClient
 	b.conn.Supervise(dialer)
 	return b, nil
 }
@@ -92,7 +98,7 @@ func open(ctx context.Context, cfg locker.Config) (locker.Locker, error) {
 func newClient(ctx context.Context, config clientv3.Config) (*clientv3.Client, error) {
 	lifetime, cancel := context.WithCancel(context.Background())
 	defer context.AfterFunc(ctx, cancel)()
-	client, err := logIn(lifetime, config)
+	client, err := login.NewClient(lifetime, config)
 	if !errors.Is(err, context.DeadlineExceeded) && !errors.Is(err, context.Canceled) {
 		return client, rpc.Classify(err)
 	}
@@ -108,7 +114,7 @@ func newClient(ctx context.Context, config clientv3.Config) (*clientv3.Client, e
 	if err := rpc.NewConn(client).Connect(ctx); err != nil {
 		return nil, err
 	}
-	return nil, fmt.Errorf("%w: no reply to the login within dial_timeout (%v)", locker.ErrUnavailable, config.DialTimeout)
+	return nil, login.ErrNoReply
 }
 
 // clientConfig translates the URL's hosts, credentials and parameters.

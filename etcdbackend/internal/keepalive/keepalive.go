@@ -19,18 +19,19 @@ import (
 	"google.golang.org/grpc/status"
 
 	"github.com/locker/locker"
+	"github.com/locker/locker/etcdbackend/internal/login"
 	"github.com/locker/locker/etcdbackend/internal/rpc"
 	"github.com/locker/locker/internal/backend"
 )
 
 const (
-	// PerStream is how many keepalives to pass to one Send. A follower forwards those of one stream
+	// PerStream is the most keepalives to pass to one Send. A follower forwards those of one stream
 	// to the leader one at a time, so a long pipeline would cost a round trip for each.
-	// But each further stream costs a login.
+	// But a server or a proxy may allow only 100 streams.
 	PerStream = 16
 	// maxIdle is the number of unused streams that a Sender keeps. It covers both lanes.
 	maxIdle = 80
-	// maxOpening limits the streams being opened, and with them the concurrent password checks.
+	// maxOpening limits the streams being opened. At the server's limit, the other callers wait for an idle one.
 	maxOpening = 2
 	// maxLearners is how often in a row the balancer may pick a learner before Send gives up.
 	maxLearners = 32
@@ -59,7 +60,7 @@ type Reply struct {
 // Sender sends keepalives. Each Send has a stream to itself.
 type Sender struct {
 	lifetime context.Context
-	client   pb.LeaseClient
+	token    *login.Token
 	conn     *rpc.Conn
 	idle     chan *stream
 	opening  chan struct{}    // semaphore
@@ -77,9 +78,9 @@ type stream struct {
 }
 
 // NewSender returns a Sender whose streams end with lifetime.
-func NewSender(lifetime context.Context, client pb.LeaseClient, conn *rpc.Conn) *Sender {
+func NewSender(lifetime context.Context, token *login.Token, conn *rpc.Conn) *Sender {
 	s := &Sender{
-		lifetime: lifetime, client: client, conn: conn,
+		lifetime: lifetime, token: token, conn: conn,
 		idle: make(chan *stream, maxIdle), opening: make(chan struct{}, maxOpening),
 	}
 	s.streams, s.endTerm = context.WithCancel(lifetime)
@@ -146,8 +147,9 @@ func (s *Sender) sendAll(ctx context.Context, ids []clientv3.LeaseID) ([]Reply, 
 	}
 }
 
-// sendOnNew is sendAll on a new stream. It calls opened once the first login is over.
+// sendOnNew is sendAll on a new stream. It calls opened once the first stream is open.
 func (s *Sender) sendOnNew(ctx context.Context, ids []clientv3.LeaseID, opened func()) (replies []Reply, err error) {
+	loggedIn := false
 	for i := range maxLearners {
 		var st *stream
 		st, err = s.open(ctx)
@@ -157,9 +159,15 @@ func (s *Sender) sendOnNew(ctx context.Context, ids []clientv3.LeaseID, opened f
 		if err == nil {
 			replies, err = s.exchange(ctx, st, ids)
 		}
-		// The client library takes a unary request past a learner, but not a stream.
-		if !errors.Is(err, rpc.ErrLearner) {
-			break
+		switch {
+		case errors.Is(err, rpc.ErrLearner): // the client library takes only unary requests past a learner
+		case s.token.Refused(err) && !loggedIn:
+			if err := s.token.Replace(ctx); err != nil {
+				return nil, streamError(err)
+			}
+			loggedIn = true
+		default:
+			return replies, err
 		}
 	}
 	return replies, err
@@ -170,7 +178,7 @@ func (s *Sender) open(ctx context.Context) (*stream, error) {
 	lifetime, cancel := context.WithCancel(s.streams)
 	s.mu.Unlock()
 	defer context.AfterFunc(ctx, cancel)()
-	remote, err := s.client.LeaseKeepAlive(clientv3.WithRequireLeader(lifetime))
+	remote, err := s.token.OpenKeepalives(clientv3.WithRequireLeader(lifetime))
 	if err != nil {
 		cancel()
 		return nil, streamError(err)

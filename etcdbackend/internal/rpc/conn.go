@@ -14,6 +14,7 @@ import (
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	clientv3 "go.etcd.io/etcd/client/v3"
+	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/connectivity"
 	"google.golang.org/grpc/status"
@@ -31,6 +32,21 @@ var (
 	errClientClosed = errors.New("the etcd client is closed")
 )
 
+// A Token is a client's auth token. It holds requests back while each of them would cause a login.
+type Token interface {
+	// Doubt notes that the token may be stale.
+	Doubt()
+	// Await replaces a token that is in doubt. It reports whether ctx is still live.
+	Await(ctx context.Context) bool
+}
+
+// noToken is the Token of a client that never logs in.
+type noToken struct{}
+
+func (noToken) Doubt() {}
+
+func (noToken) Await(ctx context.Context) bool { return ctx.Err() == nil }
+
 // Conn is the state that the requests on one client share.
 type Conn struct {
 	// Each kind of request has a lane of its own, so a flood of one kind cannot hold back another.
@@ -42,6 +58,9 @@ type Conn struct {
 	WaitKeepalives *Lane // keepalives of requests that are not granted yet
 	Reads          *Lane
 	Revocations    *Lane
+
+	// Token may be replaced before the first request.
+	Token Token
 
 	client    *clientv3.Client
 	gate      *backend.Gate // for requests, which can outlive their calls
@@ -55,7 +74,7 @@ type Conn struct {
 
 // NewConn returns a Conn for a client that has a gRPC connection.
 func NewConn(client *clientv3.Client) *Conn {
-	c := &Conn{client: client, gate: backend.NewGate(), catchUp: pace.CatchUp}
+	c := &Conn{Token: noToken{}, client: client, gate: backend.NewGate(), catchUp: pace.CatchUp}
 	c.Renewals = c.newLane(64) // room for all of a Client's batches
 	c.Checks = c.newLane(16)
 	c.Releases = c.newLane(32)
@@ -97,9 +116,17 @@ func (c *Conn) Connect(ctx context.Context) error {
 	}
 }
 
-// awaitConnection reports whether the client was connected or closed before ctx ended.
-func (c *Conn) awaitConnection(ctx context.Context) bool {
+// awaitReady reports whether a request could be sent before ctx ended.
+func (c *Conn) awaitReady(ctx context.Context) bool {
 	conn := c.client.ActiveConnection()
+	if conn.GetState() != connectivity.Ready { // a server that restarts forgets its tokens
+		c.Token.Doubt()
+	}
+	return AwaitConnection(ctx, conn) && c.Token.Await(ctx)
+}
+
+// AwaitConnection reports whether conn was connected or closed before ctx ended.
+func AwaitConnection(ctx context.Context, conn *grpc.ClientConn) bool {
 	for {
 		state := conn.GetState()
 		switch state {

@@ -135,7 +135,7 @@ type flight struct {
 	responding atomic.Bool
 }
 
-// admit waits for a place and a connection. It returns nil if ctx ends first.
+// admit waits for a place, a connection and a token. It returns nil if ctx ends first.
 func (l *Lane) admit(ctx context.Context) *flight {
 	select {
 	case l.places <- struct{}{}:
@@ -143,7 +143,7 @@ func (l *Lane) admit(ctx context.Context) *flight {
 		return nil
 	}
 	c := l.conn
-	if !c.awaitConnection(ctx) {
+	if !c.awaitReady(ctx) {
 		<-l.places
 		return nil
 	}
@@ -181,6 +181,9 @@ func (f *flight) start(hedge bool, run func(context.Context) error) {
 	f.users.Add(1)
 	go func() {
 		defer f.release()
+		if hedge {
+			f.lane.conn.Token.Await(f.ctx) // if the flight ends first, run fails at once
+		}
 		c := &Copy{Hedge: hedge, flight: f, sent: time.Now()}
 		overdue := time.AfterFunc(overdueAfter, func() { f.lane.conn.dialer.Load().overdue(c.sent, f.lane.conn.probe) })
 		err := run(context.WithValue(f.ctx, copyKey{}, c))

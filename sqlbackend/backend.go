@@ -101,6 +101,7 @@ func New(ctx context.Context, db *sql.DB, dialect Dialect, opts Options) (*Backe
 	}
 	statements, err := dialect.statements(strings.Clone(opts.Table))
 	s := &store{pool: pool.New(db, opts.OwnsDB, statements.activity), sql: statements, ownsDB: opts.OwnsDB, mayCreate: !opts.WithoutDDL}
+	s.pool.ShrinkIfFromURL(ctx)
 	s.logger = cmp.Or(opts.Logger, slog.New(slog.DiscardHandler))
 	s.durability.logger = s.logger
 	var b *Backend

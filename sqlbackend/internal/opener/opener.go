@@ -15,6 +15,7 @@ import (
 	"github.com/locker/locker/internal/backend/urlparam"
 	"github.com/locker/locker/sqlbackend"
 	"github.com/locker/locker/sqlbackend/internal/dberr"
+	"github.com/locker/locker/sqlbackend/internal/pool"
 )
 
 // Limits for the connections that a URL opens.
@@ -74,7 +75,7 @@ func (s *Settings) Open(ctx context.Context, connector Connector, dialect sqlbac
 		}
 	}
 	s.opts.WithoutDDL = !s.ddl
-	b, err := sqlbackend.New(ctx, db, dialect, s.opts)
+	b, err := sqlbackend.New(pool.MarkFromURL(ctx), db, dialect, s.opts)
 	if err != nil {
 		return nil, err
 	}

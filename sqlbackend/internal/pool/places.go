@@ -5,6 +5,7 @@ import (
 	"context"
 	"sync"
 	"sync/atomic"
+	"time"
 )
 
 // Priority orders the statements that wait for a place.
@@ -30,7 +31,8 @@ type places struct {
 	size int
 
 	mu      sync.Mutex
-	free    []int
+	free    []int                 // most recently used last
+	freedAt []time.Time           // by place
 	waiting [priorities]list.List // of chan int
 
 	overtakes int // of a waiting clean-up, since it was last served
@@ -39,7 +41,7 @@ type places struct {
 }
 
 func newPlaces(n int) *places {
-	s := &places{size: n}
+	s := &places{size: n, freedAt: make([]time.Time, n)}
 	for place := range n {
 		s.free = append(s.free, place)
 	}
@@ -78,6 +80,19 @@ func (s *places) allTaken() bool {
 	return len(s.free) == 0
 }
 
+// usedWithin returns the most places that were taken at once during the last d.
+func (s *places) usedWithin(d time.Duration) int {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	used := s.size
+	for _, place := range s.free {
+		if time.Since(s.freedAt[place]) > d {
+			used--
+		}
+	}
+	return used
+}
+
 // backedUp reports whether the waiters of one priority would fill all places again.
 func (s *places) backedUp(p Priority) bool {
 	s.mu.Lock()
@@ -91,6 +106,7 @@ func (s *places) put(place int) {
 	next, ok := s.next()
 	if !ok {
 		s.free = append(s.free, place)
+		s.freedAt[place] = time.Now()
 		return
 	}
 	queue := &s.waiting[next]

@@ -57,6 +57,7 @@ type Pool struct {
 	mu      sync.Mutex
 	sent    map[*flight]time.Time // when each was sent, or last seen on the server
 	suspect chan struct{}         // wakes the watchdog
+	grown   chan struct{}         // wakes shrink
 }
 
 // flight is a statement that awaits its reply.
@@ -98,6 +99,7 @@ func New(db *sql.DB, owned bool, activity string) *Pool {
 		activity:      activity,
 		sent:          map[*flight]time.Time{},
 		suspect:       make(chan struct{}, 1),
+		grown:         make(chan struct{}, 1),
 	}
 	p.gate.Go(p.watch)
 	return p
@@ -328,6 +330,9 @@ func (p *Pool) release(conn *sql.Conn, err error) {
 		p.dropIdle()
 	}
 	_ = conn.Close() // fails if it was discarded
+	if p.db.Stats().OpenConnections > quietConns {
+		p.noteGrowth()
+	}
 }
 
 // spoilsConnection reports whether another connection might not have had err.
@@ -340,7 +345,12 @@ func spoilsConnection(err error) bool {
 // a hiddenPool alone too, whose other users would lack the connections that db kept idle.
 func (p *Pool) dropIdle() {
 	if p.owned && !p.hidden.likely() {
-		p.db.SetMaxIdleConns(0)
-		p.db.SetMaxIdleConns(max(p.idleLimit, p.db.Stats().MaxOpenConnections))
+		p.closeIdleBeyond(0)
 	}
+}
+
+// closeIdleBeyond closes all but n of the idle connections.
+func (p *Pool) closeIdleBeyond(n int) {
+	p.db.SetMaxIdleConns(n)
+	p.db.SetMaxIdleConns(max(p.idleLimit, p.db.Stats().MaxOpenConnections))
 }

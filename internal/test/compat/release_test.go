@@ -37,7 +37,10 @@ var (
 	release8  = &release{commit: "acf0be7ea17a03e119d163425f7fba30b4f78f50", format: 5}
 	release9  = &release{commit: "d595ac4d888a72630e121d2e2ecd807bd1b14e51", format: 5}
 	release10 = &release{commit: "ca08d97363512204912326b7d594bf3122eb52c6", format: 5}
-	releases  = []*release{release1, release2, release3, release4, release5, release6, release7, release8, release9, release10}
+	release11 = &release{commit: "5c341d22ca29ca7d8674f430ff6dbe7b591c776e", format: 5}
+	releases  = []*release{
+		release1, release2, release3, release4, release5, release6, release7, release8, release9, release10, release11,
+	}
 )
 
 var older = flag.Bool("older", false, "builds every release, and compares behavior with older ones than the latest")

@@ -72,6 +72,14 @@ type tradeoff struct {
 //     as in ca08d97. Larger batches after the pause would flood a full server that several Clients share.
 //   - Advisory locks are renewed in batches, unlike in ca08d97. So a Release may first wait for its batch's reply,
 //     as on the other backends. With a goroutine for each renewal, a busy process lost locks.
+//   - A table's pool logs in again for a burst that follows 6 s of quiet, and not only after a minute as in 5c341d2.
+//     A fleet that kept its connections after a pause left none for the application.
+//   - If etcd accepts a connection but never answers the login, Open fails after 13 s to a minute, and not after
+//     dial_timeout as in 5c341d2. That server looks like one that is checking the passwords of a fleet.
+//   - If an etcd token is refused while a member is frozen, the login can take 2 s instead of 0.3 s as in 5c341d2.
+//     Earlier repeats kept a busy server from ever catching up.
+//   - The stream interceptors of the application's etcd client do not see keepalives if it has a password, unlike
+//     in 5c341d2. They can only be passed together with the one that logs in.
 var tradeoffs = []tradeoff{
 	{
 		release3, `^permits/wrapped/free=0/`, requests,

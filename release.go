@@ -84,15 +84,19 @@ func (l *Lock) giveUp(ctx context.Context, minHold time.Duration) error {
 	ctx = hint.WithCaller(context.WithoutCancel(ctx), ctx)
 	tries := l.settings.newAttempts(0, time.Until(l.lastDeadline()))
 	err := l.stopRenewals(tries.retryUntil)
-	renewalsStopped := err == nil
 	if minHold > 0 {
 		bounded, cancel := context.WithDeadline(ctx, tries.retryUntil)
 		defer cancel()
-		kept := l.keepFor(bounded, minHold, renewalsStopped)
+		kept := l.keepFor(bounded, minHold, err == nil)
 		if kept {
 			return nil
 		}
 	}
+	// A batch is not canceled while other locks await it, so it lasts as long as the server is silent.
+	if err != nil && l.client.renewer.batches != nil {
+		err = l.stopRenewals(tries.deadline)
+	}
+	renewalsStopped := err == nil
 	if !renewalsStopped { // the contract forbids a Release while an Extend is in flight
 		l.mu.Lock()
 		l.startCleanup()
@@ -142,7 +146,7 @@ func (l *Lock) stopRenewals(deadline time.Time) error {
 	case <-idle:
 		return nil
 	case <-overdue.C:
-		return fmt.Errorf("a canceled renewal did not return: %w", context.DeadlineExceeded)
+		return unavailable(fmt.Errorf("a renewal is still waiting for its reply: %w", context.DeadlineExceeded))
 	}
 }
 

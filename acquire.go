@@ -122,9 +122,16 @@ func (c *Client) attempt(ctx, wait context.Context, name string, slot int, s *se
 	if err != nil {
 		return nil, err
 	}
-	admitted, err := c.awaitAdmission(wait, key, s)
+	var admitted bool
+	var w *waiter // nil unless the call has to queue
+	if s.noWait {
+		admitted, err = c.tryAdmission(key, s.shared)
+	} else {
+		w = c.queue.join(wait, key, s.shared)
+		admitted, err = c.awaitAdmission(wait, key, w)
+	}
 	if err != nil {
-		return nil, err
+		return nil, c.explainTimeout(w, err)
 	}
 	req := s.request(key, id.String())
 	l := newLock(ctx, c, s, req, admitted)
@@ -158,6 +165,7 @@ func (c *Client) attempt(ctx, wait context.Context, name string, slot int, s *se
 	err = markOutage(err)
 	c.outage.record(err)
 	c.downtime.record(sent, err)
+	c.queue.shareRefusal(key, err)
 
 	// The next request does not wait for the withdrawal, which is slow during an outage.
 	if admitted {
@@ -171,21 +179,25 @@ func (c *Client) attempt(ctx, wait context.Context, name string, slot int, s *se
 	if granted || !c.isDefiniteRefusal(wait, err, s) {
 		c.withdraw(ctx, Lease{Key: req.Key, ID: req.ID}, s)
 	}
-	return nil, err
+	return nil, c.explainTimeout(w, err)
 }
 
-// awaitAdmission queues behind this Client's other requests for key. If it returns false and no
-// error, the caller sends its request without admission.
-func (c *Client) awaitAdmission(wait context.Context, key string, s *settings) (bool, error) {
-	if s.noWait {
-		return c.tryAdmission(key, s.shared)
+// awaitAdmission waits behind this Client's other requests for key, unless w is nil. If it returns false
+// and no error, the caller sends its request without admission.
+func (c *Client) awaitAdmission(wait context.Context, key string, w *waiter) (bool, error) {
+	if w == nil {
+		return true, nil
 	}
-	admitted, err := c.queue.take(wait, key, s.shared)
+	if !w.deadline.IsZero() {
+		stop := c.scheduleLook(wait, key, w)
+		defer stop()
+	}
+	admitted, err := c.queue.await(wait, key, w)
 	if err == nil {
 		return admitted, nil
 	}
 
-	// The wait has ended in the queue, so only a holder in this process can say why.
+	// The wait has ended in the queue. A holder in this process can say why.
 	holder := c.queue.holderOf(key, anyLock)
 	switch {
 	case holder == nil:

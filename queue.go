@@ -35,15 +35,22 @@ type line struct {
 	holder  *Lock              // the lock that has kept its admission; nil until one is granted
 	others  map[*Lock]struct{} // the locks that gave up their admission when they were granted
 	writers int                // how many of the others are exclusive
+
+	seen    sighting // the latest
+	looking bool     // the key is being inspected for the waiters
 }
 
 // waiter is one goroutine that waits in a line.
 type waiter struct {
+	line    *line
+	element *list.Element // in line.waiting
+
 	called   chan struct{} // closed when the wait is over
 	shared   bool          // the waiter is a reader
 	admitted bool          // the waiter was admitted; false after wakeAll
 
-	deadline time.Time // of its wait; zero if it has none
+	deadline   time.Time // of its wait; zero if it has none
+	trustsFrom time.Time // earlier sightings do not explain its wait; set by scheduleLook
 }
 
 // hasRoomFor reports whether a reader or a writer can join the admitted requests.
@@ -83,18 +90,30 @@ func anyLock(*Lock) bool { return true }
 // take waits for admission or until ctx is done. After wakeAll it returns false and no error, and the
 // caller proceeds without admission.
 func (q *queue) take(ctx context.Context, key string, shared bool) (admitted bool, err error) {
+	if w := q.join(ctx, key, shared); w != nil {
+		return q.await(ctx, key, w)
+	}
+	return true, nil
+}
+
+// join is the first half of take. It admits the request and returns nil, or returns a waiter for await.
+func (q *queue) join(ctx context.Context, key string, shared bool) *waiter {
 	q.mu.Lock()
+	defer q.mu.Unlock()
 	l := q.line(key)
 	if l.admits(shared) {
 		l.enter(shared)
-		q.mu.Unlock()
-		return true, nil
+		return nil
 	}
-	w := &waiter{called: make(chan struct{}), shared: shared}
+	w := &waiter{line: l, called: make(chan struct{}), shared: shared}
 	w.deadline, _ = ctx.Deadline()
-	element := l.waiting.PushBack(w)
-	q.mu.Unlock()
+	w.element = l.waiting.PushBack(w)
+	return w
+}
 
+// await is the second half of take.
+func (q *queue) await(ctx context.Context, key string, w *waiter) (admitted bool, err error) {
+	l := w.line
 	select {
 	case <-w.called:
 		return w.admitted, nil
@@ -109,7 +128,7 @@ func (q *queue) take(ctx context.Context, key string, shared bool) (admitted boo
 			q.advance(key, l)
 		}
 	default:
-		l.waiting.Remove(element)
+		l.waiting.Remove(w.element)
 		q.advance(key, l) // readers may have waited only for this writer
 	}
 	return false, ctx.Err()
@@ -153,6 +172,9 @@ func (q *queue) hold(lock *Lock) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	l := q.lines[lock.Key()]
+	if l.waiting.Len() > 0 {
+		l.seen = sightingOf(lock)
+	}
 	staysAdmitted := !lock.Shared() && lock.isRenewed()
 	if staysAdmitted {
 		l.holder = lock

@@ -1,0 +1,113 @@
+package client_test
+
+import (
+	"context"
+	"errors"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/locker/locker"
+)
+
+// remote is a spy whose acquires and inspections take a while to arrive.
+type remote struct {
+	*spy
+	delay atomic.Int64
+}
+
+func newRemote(t *testing.T, delay time.Duration) (*remote, *locker.Client) {
+	t.Helper()
+	r := &remote{spy: newSpy(t)}
+	r.delay.Store(int64(delay))
+	return r, newClient(t, r)
+}
+
+func (r *remote) Acquire(ctx context.Context, req locker.Request) (locker.Lease, error) {
+	if err := sleep(ctx, time.Duration(r.delay.Load())); err != nil {
+		return locker.Lease{}, err
+	}
+	return r.spy.Acquire(ctx, req)
+}
+
+func (r *remote) Inspect(ctx context.Context, key string) (locker.Holding, error) {
+	r.note(call{op: "inspect"})
+	if err := sleep(ctx, time.Duration(r.delay.Load())); err != nil {
+		return locker.Holding{}, err
+	}
+	return r.next.(locker.Inspector).Inspect(ctx, key)
+}
+
+// countHeld starts n calls that must time out, and returns how many of them match ErrHeld.
+func countHeld(t *testing.T, c *locker.Client, n int, apart time.Duration, opts ...locker.Option) int {
+	t.Helper()
+	var held atomic.Int32
+	var calls sync.WaitGroup
+	for range n {
+		calls.Go(func() {
+			_, err := c.Acquire(t.Context(), "k", opts...)
+			matches(t, err, context.DeadlineExceeded)
+			if errors.Is(err, locker.ErrHeld) {
+				held.Add(1)
+			}
+		})
+		time.Sleep(apart)
+	}
+	calls.Wait()
+	return int(held.Load())
+}
+
+func TestQueuedWaitsMatchErrHeld(t *testing.T) {
+	const ms = time.Millisecond
+	for name, test := range map[string]struct {
+		calls, maxLooks    int
+		apart, delay, wait time.Duration
+		behindStandby      bool
+	}{
+		"alone":            {calls: 1, delay: ms, wait: 3000 * ms},
+		"at-once":          {calls: 200, delay: ms, wait: 3000 * ms, maxLooks: 1},
+		"brief":            {calls: 20, delay: ms, wait: 20 * ms, maxLooks: 1},
+		"slow-server":      {calls: 20, delay: 1800 * ms, wait: 5000 * ms, maxLooks: 1},
+		"steady":           {calls: 400, apart: 50 * ms, delay: 80 * ms, wait: 3000 * ms, maxLooks: 20},
+		"behind-a-standby": {calls: 20, delay: ms, wait: time.Minute, maxLooks: 1, behindStandby: true},
+	} {
+		t.Run(name, func(t *testing.T) {
+			bubble(t, func(t *testing.T) {
+				r, c := newRemote(t, test.delay)
+				acquire(t, newClient(t, r.store.Locker()))
+				if test.behindStandby {
+					go func() { _, _ = c.Acquire(t.Context(), "k") }()
+					synctest.Wait()
+				}
+				equal(t, "calls that match ErrHeld", countHeld(t, c, test.calls, test.apart, locker.WithWait(test.wait)), test.calls)
+				if looks := len(r.seen("inspect")); looks > test.maxLooks {
+					t.Errorf("the key was inspected %d times, want at most %d", looks, test.maxLooks)
+				}
+			})
+		})
+	}
+}
+
+func TestQueuedWaitsNeedEvidence(t *testing.T) {
+	bubble(t, func(t *testing.T) {
+		r, c := newRemote(t, time.Millisecond)
+		acquire(t, newClient(t, r.store.Locker()))
+		go func() { _, _ = c.Acquire(t.Context(), "k") }() // keeps the key's queue
+		synctest.Wait()
+		wait := locker.WithWait(500 * time.Millisecond)
+		equal(t, "held while the server replies", countHeld(t, c, 20, 0, wait), 20)
+		r.delay.Store(int64(time.Hour))
+		equal(t, "held while it is silent", countHeld(t, c, 20, 0, wait), 0)
+	})
+}
+
+func TestReadersDoNotExplainAReadersWait(t *testing.T) {
+	bubble(t, func(t *testing.T) {
+		r, c := newRemote(t, time.Millisecond)
+		acquire(t, newClient(t, r.store.Locker()), locker.WithShared())
+		r.on("acquire", always(hung))
+		equal(t, "held", countHeld(t, c, 20, 0, locker.WithShared(), locker.WithWait(500*time.Millisecond)), 0)
+	})
+}

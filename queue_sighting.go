@@ -1,0 +1,129 @@
+package locker
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"time"
+)
+
+// A call in the local queue hears nothing from the server, but ErrHeld needs evidence. So the callers of
+// one key share what the server has told any of them. If nothing is recent when a wait nears its limit,
+// the Client inspects the key.
+const (
+	// maxLookLead is how long before the limit that is, or halfway through a shorter wait. It leaves time
+	// for a slow reply.
+	maxLookLead = 2 * time.Second
+	// maxSightingAge is how old a sighting may be then.
+	maxSightingAge = time.Second
+)
+
+// A sighting is evidence from the server that a key was held.
+type sighting struct {
+	held        error     // a *HeldError
+	at          time.Time // zero if there is no sighting
+	own         bool      // the holder was a lock of this Client
+	onlyReaders bool      // so another reader was not excluded
+}
+
+// sightingOf returns the evidence that a valid lock of this Client gives.
+func sightingOf(l *Lock) sighting {
+	held := &HeldError{Key: l.Key(), Holder: l.Holder()}
+	return sighting{held: held, at: time.Now(), own: true, onlyReaders: l.Shared()}
+}
+
+// scheduleLook provides for a sighting by the limit of w, unless stop is called first.
+func (c *Client) scheduleLook(ctx context.Context, key string, w *waiter) (stop func() bool) {
+	now := time.Now()
+	left := w.deadline.Sub(now)
+	untilLook := left - min(left/2, maxLookLead)
+	w.trustsFrom = now.Add(max(0, untilLook-maxSightingAge))
+	return time.AfterFunc(untilLook, func() {
+		if c.queue.beginLook(w) {
+			c.queue.endLook(w, c.look(ctx, key))
+		}
+	}).Stop
+}
+
+// look returns a sighting if the key is held. It outlasts ctx, because other callers rely on it.
+func (c *Client) look(ctx context.Context, key string) sighting {
+	if holder := c.queue.holderOf(key, anyLock); holder != nil {
+		if holder.renewalsFail() {
+			return sighting{}
+		}
+		return sightingOf(holder)
+	}
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), inspectTimeout)
+	defer cancel()
+	h, err := c.inspectServer(ctx, key)
+	if err != nil || h.Token == 0 {
+		return sighting{}
+	}
+	return sighting{held: &HeldError{Key: key, Holder: h.Holder}, at: time.Now(), onlyReaders: h.Readers > 0 && h.Waiters <= 0}
+}
+
+// beginLook reports whether w needs a look, and none is running. If so, the caller must call endLook.
+func (q *queue) beginLook(w *waiter) bool {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	if w.line.looking || w.evidence() != nil {
+		return false
+	}
+	w.line.looking = true
+	return true
+}
+
+func (q *queue) endLook(w *waiter, seen sighting) {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	w.line.looking = false
+	if seen.held != nil {
+		w.line.seen = seen
+	}
+}
+
+// shareRefusal passes the result of a request on to the other callers of its key, if it was ErrHeld.
+func (q *queue) shareRefusal(key string, err error) {
+	if !errors.Is(err, ErrHeld) {
+		return
+	}
+	held := &HeldError{Key: key}
+	if refusal, ok := errors.AsType[*HeldError](err); ok {
+		held.Holder = refusal.Holder
+	}
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	if l, ok := q.lines[key]; ok {
+		l.seen = sighting{held: held, at: time.Now()}
+	}
+}
+
+// evidence returns the error of a recent sighting that excludes w, or nil. The caller holds queue.mu.
+func (w *waiter) evidence() error {
+	seen := w.line.seen
+	outdated := seen.at.Before(w.trustsFrom)
+	released := seen.own && w.admitted // that is why w was admitted
+	compatible := seen.onlyReaders && w.shared
+	if outdated || released || compatible {
+		return nil
+	}
+	return seen.held
+}
+
+// explainTimeout names the cause of a wait that has run out without a reply of its own. W is nil if the
+// call was never queued.
+func (c *Client) explainTimeout(w *waiter, err error) error {
+	if w == nil || w.deadline.IsZero() || !errors.Is(err, context.DeadlineExceeded) {
+		return err
+	}
+	if namesCause(c.outage.explain(err)) { // waitError adds a recent outage
+		return err
+	}
+	c.queue.mu.Lock()
+	held := w.evidence()
+	c.queue.mu.Unlock()
+	if held == nil {
+		return err
+	}
+	return fmt.Errorf("%w: %w", context.DeadlineExceeded, held)
+}

@@ -112,7 +112,13 @@ func (w *waiter) watchAhead(ctx context.Context) (stop func()) {
 	if w.pos.Next() && !w.request.Shared {
 		gap = w.moved
 	}
-	return w.backend.watcher.Deletion(ctx, w.pos.Ahead.Key, w.pos.Revision, w.moved, gap)
+	ahead := w.pos.Ahead
+	look := func(ctx context.Context) {
+		if w.backend.queues.Gone(ctx, ahead) {
+			w.unsure.Set()
+		}
+	}
+	return w.backend.watcher.DeletionWithLooks(ctx, ahead.Key, w.pos.Revision, w.moved, gap, look)
 }
 
 // promote reads the waiter's position. It renews the lease in the same round trip, in case the

@@ -73,10 +73,27 @@ func TestIdleWaitersNeitherWriteNorScan(t *testing.T) {
 func TestSilentWatch(t *testing.T) {
 	servertest.Long(t)
 	t.Parallel()
-	watches := watchTap{send: func(ctx context.Context, _ int32, _ *pb.WatchRequest) error { return hang(ctx) }}
+	var created atomic.Int32
+	watches := watchTap{recv: func(_ int32, resp *pb.WatchResponse) {
+		resp.Events = nil
+		if resp.Created {
+			created.Add(1)
+		}
+	}}
 	b := shared(t).dial(watches.on("Watch"))
 	lease := acquire(t, b, try("k"))
 	done := enqueue(t.Context(), t, b, requestFor("k", 3*time.Second))
+	eventually(t, "the waiter has both watches", func() bool { return created.Load() >= 2 })
+	must(t, b.Release(t.Context(), lease))
+	must(t, servertest.Receive(t, done))
+}
+
+func TestWaiterWithoutAWatchLooks(t *testing.T) {
+	t.Parallel()
+	watches := watchTap{send: func(ctx context.Context, _ int32, _ *pb.WatchRequest) error { return hang(ctx) }}
+	b := shared(t).dial(watches.on("Watch"))
+	lease := acquire(t, b, try("k"))
+	done := enqueue(t.Context(), t, b, requestFor("k", time.Hour)) // so that no keepalive has its position checked
 	must(t, b.Release(t.Context(), lease))
 	must(t, servertest.Receive(t, done))
 }

@@ -26,6 +26,7 @@ const MaxBatch = 64
 // Under load, operations wait for others to share a transaction. The more a delay costs, the shorter
 // the window.
 const (
+	lookWindow    = 50 * time.Millisecond // a look only stands in for a watch
 	checkWindow   = 20 * time.Millisecond // a renewal has most of a TTL to spare
 	pollWindow    = 5 * time.Millisecond  // a poll may find that a waiter can have the lock
 	removalWindow = time.Millisecond      // the caller and the next holder wait for a removal
@@ -33,17 +34,17 @@ const (
 	directRemovals = 8
 )
 
-// Store reads and changes the queues under one prefix. Its methods, except Check, retry through
-// short outages.
+// Store reads and changes the queues under one prefix. Its methods, except Check and Gone, retry
+// through short outages.
 type Store struct {
 	kv     clientv3.KV
 	conn   *rpc.Conn
 	layout layout
 
 	// Joins are never batched: two entries created in one revision would both be first.
-	checks, polls *rpc.Batcher[string, reply] // of keys, which are far smaller than operations
-	removals      *rpc.Batcher[operation, reply]
-	denied        backend.Finished // keys that the user recently could not access
+	checks, polls, looks *rpc.Batcher[string, reply] // of keys, which are far smaller than operations
+	removals             *rpc.Batcher[operation, reply]
+	denied               backend.Finished // keys that the user recently could not access
 }
 
 // NewStore returns a Store for the keys under prefix.
@@ -54,6 +55,7 @@ func NewStore(kv clientv3.KV, conn *rpc.Conn, prefix string) *Store {
 	}
 	s.checks = reads(conn.Checks, checkWindow)
 	s.polls = reads(conn.Reads, pollWindow)
+	s.looks = reads(conn.Looks, lookWindow)
 	s.removals = &rpc.Batcher[operation, reply]{
 		Lane: conn.Releases, Size: MaxBatch, Direct: directRemovals, Window: removalWindow, Attempt: s.merged,
 	}
@@ -226,6 +228,11 @@ func (s *Store) Moved(ctx context.Context, t *Ticket, pos *Position) (bool, erro
 		return rpc.Result[bool]{}
 	})
 	return r.Reply, r.Err
+}
+
+// Gone reports whether one read shows that an entry has left its queue or changed hands.
+func (s *Store) Gone(ctx context.Context, e Entry) bool {
+	return errors.Is(read(ctx, s.looks, []*Entry{&e})[0].Err, ErrGone)
 }
 
 // Check reads entries through a majority. Each result has the Raft term of the reply, or an error,

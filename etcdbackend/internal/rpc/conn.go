@@ -57,6 +57,7 @@ type Conn struct {
 	Writes         *Lane // wider than Grants, so that a new lease does not age in a backlog
 	WaitKeepalives *Lane // keepalives of requests that are not granted yet
 	Reads          *Lane
+	Looks          *Lane // the reads of waiters that have no watch yet
 	Revocations    *Lane
 
 	// Token may be replaced before the first request.
@@ -82,6 +83,7 @@ func NewConn(client *clientv3.Client) *Conn {
 	c.Writes = c.newLane(128)
 	c.WaitKeepalives = c.newLane(16)
 	c.Reads = c.newLane(16)
+	c.Looks = c.newLane(8)
 	c.Revocations = c.newLane(32)
 	return c
 }

@@ -18,6 +18,9 @@ import (
 // member refuses watches.
 const restartDelay = 100 * time.Millisecond
 
+// lookInterval is the pause before each look.
+const lookInterval = time.Second
+
 // Watcher creates watches on a shared stream.
 type Watcher struct {
 	client clientv3.Watcher
@@ -81,7 +84,18 @@ func (s Signal) Set() {
 // Deletion sets deleted when key, which existed at the given revision, is deleted. It sets gap when
 // the watch may have missed that. It watches in the background until ctx ends or stop is called.
 func (w *Watcher) Deletion(ctx context.Context, key string, revision int64, deleted, gap Signal) (stop func()) {
+	return w.DeletionWithLooks(ctx, key, revision, deleted, gap, nil)
+}
+
+// DeletionWithLooks is like Deletion, and calls look about once a second until the watch exists. That can
+// take long, because the client library creates one watch per round trip. Look may be nil.
+func (w *Watcher) DeletionWithLooks(
+	ctx context.Context, key string, revision int64, deleted, gap Signal, look func(context.Context),
+) (stop func()) {
+	ctx, cancel := context.WithCancel(ctx)
+	unwatched, stopLooking := context.WithCancel(ctx)
 	handle := func(resp clientv3.WatchResponse) error { //nolint:unparam // it is a Handler
+		stopLooking()
 		if resp.Created && resp.Header.Revision > revision {
 			gap.Set()
 		}
@@ -93,8 +107,14 @@ func (w *Watcher) Deletion(ctx context.Context, key string, revision int64, dele
 		}
 		return nil
 	}
-	ctx, cancel := context.WithCancel(ctx)
 	var running sync.WaitGroup
+	if look != nil {
+		running.Go(func() {
+			for pace.Sleep(unwatched, lookInterval) {
+				look(unwatched)
+			}
+		})
+	}
 	running.Go(func() { w.Run(ctx, key, handle, clientv3.WithFilterPut()) })
 	return func() {
 		cancel()

@@ -199,12 +199,14 @@ func (a attempt) transmit(wait string, queued bool) *wire.Reply {
 	return a.reservation.SendAcquire(wait, query.Attempt{Key: r.key, Mode: r.mode(), Queued: queued, Above: a.above})
 }
 
+// lockCount returns what counts toward Options.MaxLocks. A further reader of a key adds only its token
+// marker to the server's lock table. It requires b.mu.
+func (b *Backend) lockCount() int { return len(b.grants) + b.joined/entriesPerLock }
+
 // admit refuses an attempt that would harm the server or other locks. It requires b.mu.
 func (b *Backend) admit(ctx context.Context, r *request) error {
-	// A further reader of a key adds only its token marker to the server's lock table.
-	locks := len(b.grants) + b.joined/entriesPerLock
 	addsEntries := r.Shared || b.grants[r.key.Lock] == nil // a writer can only replace a key's holder
-	if addsEntries && locks >= b.opts.MaxLocks {
+	if addsEntries && b.lockCount() >= b.opts.MaxLocks {
 		return fmt.Errorf("reached the limit of %d locks, which protects the server's lock table: "+
 			"raise max_locks_per_transaction on the server, or max_locks", b.opts.MaxLocks)
 	}

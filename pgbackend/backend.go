@@ -62,6 +62,7 @@ type Backend struct {
 	pool      *pool.Pool
 	gate      *backend.Gate
 	outages   *outage.Tracker
+	looks     lookPlaces
 	finished  backend.Finished
 	closeOnce sync.Once
 
@@ -130,6 +131,7 @@ func newBackend(config *pgx.ConnConfig, opts Options) (*Backend, error) {
 		gate:     backend.NewGate(),
 		tokens:   &token.Source{Sequence: sequence, Create: !opts.WithoutDDL},
 		records:  query.RecordsBeside(opts.Sequence, opts.Prefix),
+		looks:    newLookPlaces(),
 		requests: make(map[string]*request),
 		grants:   make(map[int64][]*grant),
 		rounds:   make(map[int64]*readersRound),

@@ -2,6 +2,7 @@ package pgbackend
 
 import (
 	"context"
+	"errors"
 	"time"
 
 	"github.com/locker/locker/internal/backend/pgerr"
@@ -34,7 +35,10 @@ func (b *Backend) wait(ctx context.Context, r *request) error {
 	}
 	untilLastLook, cancel := beforeLastLook(ctx)
 	defer cancel()
-	reservation, queued, err := b.pool.ReserveWaiter(untilLastLook, r.need())
+	reservation, queued, err := b.reserveWaiter(untilLastLook, r)
+	if errors.Is(err, errLookIsDue) {
+		return b.look(ctx, r)
+	}
 	serverFull := pgerr.Code(err) == wire.TooManyConnections
 	if serverFull {
 		pace.Sleep(untilLastLook, maxWait)

@@ -70,9 +70,11 @@
 // Requests for different keys share a statement if they would otherwise wait for a connection. Every
 // condition applies to each row:
 //
-//   - A group of releases needs the old version of each row, and keeps its token. On MySQL and MariaDB
-//     it writes all of its rows or none, so that its row count gives each member a true result. Checks:
-//     TestGroups, TestSharedStatements, TestPostgres.
+//   - A group of releases needs the old version of each row, and keeps its token. A holder's release
+//     also frees a row that still has its request ID and token, and has not expired. That is the same
+//     lease after a renewal: a transfer or a safe revocation changes the ID, and a later grant has a
+//     greater token. On MySQL and MariaDB the group writes all of its rows or none, so that its row count
+//     gives each member a true result. Checks: TestGroups, TestSharedStatements, TestPostgres.
 //   - On MySQL and MariaDB, a group of reads gives each member its own row, or else the floor. Checks:
 //     TestSharedStatements.
 //   - On MariaDB, a group of inserts writes nothing if one of its rows exists, or if the floor has

@@ -101,22 +101,24 @@ func (s *store) undoInserts(ctx context.Context, inserts []write, written map[st
 }
 
 // mysqlReleaseGroup returns Put's UPDATE for several releases, and its arguments. It first locks and counts
-// the rows that still have their old versions, and writes only if all do.
+// the rows that still have their old versions or their leases, and writes only if all do.
 func (s *statements) mysqlReleaseGroup(writes []write) (string, []any) {
-	var keys, olds, versions, ids, tokens []any
+	var keys, olds, leases, versions, ids, tokens []any
 	for _, w := range writes {
 		key := []byte(w.key)
 		keys = append(keys, key)
 		olds = append(olds, key, string(w.old))
+		leases = append(leases, key, w.ID, w.leaseToken())
 		versions = append(versions, key, string(w.version))
 		ids = append(ids, key, w.ID)
 		tokens = append(tokens, key, int64(w.Token))
 	}
 	all := strconv.Itoa(len(writes))
 	ofRow := "CASE lock_key" + strings.Repeat(" WHEN ? THEN ?", len(writes)) + " END"
+	hasLease := unexpired + " AND CASE lock_key" + strings.Repeat(" WHEN ? THEN request_id = ? AND token = ?", len(writes)) + " END"
 
-	rows := "lock_key IN " + placeholders(len(writes)) + " AND version = " + ofRow
-	rowArgs := slices.Concat(keys, olds)
+	rows := "lock_key IN " + placeholders(len(writes)) + " AND (version = " + ofRow + " OR " + hasLease + ")"
+	rowArgs := slices.Concat(keys, olds, leases)
 	set := "version = " + ofRow + ", request_id = COALESCE(" + ofRow + ", {empty}), token = " + ofRow +
 		", holder = {empty}, ttl_ns = 0, written_us = {now}"
 	setArgs := slices.Concat(versions, ids, tokens)

@@ -39,6 +39,8 @@ func TestSharedStatements(t *testing.T) {
 			t.Run("LostReply", d.testSharedWritesLoseReply)
 			t.Run("LostRequest", d.testSharedReleaseIsLost)
 			t.Run("LostLocks", d.testUnansweredReleasesOfLostLocks)
+			t.Run("Renewed", d.testGroupReleasesRenewedLeases)
+			t.Run("OtherLeases", d.testGroupSparesOtherLeases)
 			t.Run("Successor", d.testUnansweredReleaseWithSuccessor)
 			t.Run("Start", d.testTTLStartsWithTheStatement)
 			t.Run("Order", d.testLoserOfARaceGoesFirst)

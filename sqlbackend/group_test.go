@@ -39,6 +39,8 @@ func TestGroups(t *testing.T) {
 	t.Run("LateStatement", d.testLateGroupIsBarred)
 	t.Run("LostReply", d.testGroupLosesReply)
 	t.Run("LostLocks", d.testUnansweredReleasesOfLostLocks)
+	t.Run("Renewed", d.testGroupReleasesRenewedLeases)
+	t.Run("OtherLeases", d.testGroupSparesOtherLeases)
 	t.Run("Successor", d.testUnansweredReleaseWithSuccessor)
 	t.Run("Crash", d.testCrashDuringGroup)
 }

@@ -20,6 +20,7 @@ type write struct {
 	key          string
 	old, version casbackend.Version
 	created      time.Time // before any statement with this write was sent
+	byHolder     bool      // it comes from the holder of a lease
 }
 
 func newWrite(key string, old casbackend.Version, rec casbackend.Record) write {
@@ -59,6 +60,7 @@ func (s *store) Put(ctx context.Context, key string, old casbackend.Version, rec
 // TimedPut implements casbackend's internal interface for a store with a queue.
 func (s *store) TimedPut(ctx context.Context, key string, old casbackend.Version, rec casbackend.Record) (casbackend.Version, time.Time, error) {
 	w := newWrite(key, old, rec)
+	w.byHolder = backend.IsForHolder(ctx)
 	r, err := s.putInGroup(ctx, w)
 	switch {
 	case errors.Is(err, pool.ErrAlone):

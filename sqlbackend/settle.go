@@ -33,8 +33,10 @@ func (s *store) settlePut(ctx context.Context, w write) (receipt, error) {
 // settleConflict finishes a write whose repeat has met a conflict, which its group may have caused.
 func (s *store) settleConflict(ctx context.Context, w write) (receipt, error) {
 	stored, err := s.Get(ctx, w.key)
+	hasLease := stored.ID == w.ID && int64(stored.Token) == w.leaseToken()
+	unexpired := stored.TTL > 0 && stored.Now.Sub(stored.Written) < stored.TTL
 	switch {
-	case err != nil, stored.Version == w.old: // the group may still write
+	case err != nil, stored.Version == w.old, hasLease && unexpired: // the group may still write
 	case stored.Version == w.version:
 		return s.confirm(ctx, w)
 	case w.isRelease() && !s.mayFollow(stored, w):

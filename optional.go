@@ -68,6 +68,7 @@ type BatchExtender interface {
 	// BatchLimit returns the most leases that ExtendBatch accepts from a Client whose Locker is l.
 	// It MUST return 0, which turns batches off, unless l is the receiver: a type that embeds the
 	// backend inherits ExtendBatch, which would bypass that type's own Extend.
+	// A batch of that size should return within a seventh of the TTL.
 	BatchLimit(l Locker) int
 
 	// ExtendBatch renews leases and returns one result for each, in the same order. The rules of

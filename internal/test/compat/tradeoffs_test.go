@@ -50,7 +50,8 @@ type tradeoff struct {
 //   - If advisory locks have passed a silent host, and later the next host is silent instead, a new session waits
 //     for that one's timeout once. In d595ac4, every session waited for the first.
 //   - Advisory locks remember the host after a silent one for 30 s, and not for good as in ca08d97. A later session
-//     waits for the silent host again, as in pgx, and a call with a short deadline fails meanwhile. Otherwise a quiet
+//     waits for the silent host again, as in pgx, and a call with a short deadline fails meanwhile. While the first
+//     host is silent, a client that calls once a minute with a deadline of 3 s fails every call. Otherwise a quiet
 //     client would miss a failback, and could stay on another server than new processes.
 //   - A job's first write after a ticket was attached takes one more round trip than in d595ac4, and skips ahead in
 //     the sequence numbers. If it is delayed until a release has taken over the ticket, it can undo that one's
@@ -72,6 +73,8 @@ type tradeoff struct {
 //     as in ca08d97. Larger batches after the pause would flood a full server that several Clients share.
 //   - Advisory locks are renewed in batches, unlike in ca08d97. So a Release may first wait for its batch's reply,
 //     as on the other backends. With a goroutine for each renewal, a busy process lost locks.
+//   - A third-party ExtendBatch whose time grows with its size can lose locks that ca08d97 kept, unless a full batch
+//     returns within a seventh of the TTL. It looks like a slow server, on which small batches lose locks.
 //   - A table's pool logs in again for a burst that follows 6 s of quiet, and not only after a minute as in 5c341d2.
 //     A fleet that kept its connections after a pause left none for the application.
 //   - If etcd accepts a connection but never answers the login, Open fails after 13 s to a minute, and not after

@@ -3,6 +3,14 @@
 // Importing it registers the URL schemes etcd and etcds (TLS) with [locker.Open]. Use [New] if the
 // program already has an etcd client.
 //
+// # Example
+//
+//	client, err := locker.Open(ctx, "etcd://h1,h2,h3/myapp")
+//	if err != nil {
+//		return err
+//	}
+//	err = client.Do(ctx, "invoice/42", sendInvoice)
+//
 // # URLs
 //
 //	etcd://user:password@h1:2379,h2:2379,[::1]:2379/myapp/locks
@@ -30,89 +38,13 @@
 //
 // The [etcd reference] covers server settings, proxies and failures.
 //
-// # Why it is safe
+// # Assumptions
 //
-// It assumes that the cluster keeps its committed data, and that neither an operator nor a frozen
-// leader revokes the lock.
+// The backend assumes that the cluster keeps its committed data, and that neither an operator nor a
+// frozen leader revokes the lock.
 //
-// A lock is a queue with an entry for each request, which holds the lock only when no older entry
-// excludes it. The entry's create revision is its token, which therefore exceeds those of the holders
-// that it had to wait for. An entry ends with its etcd lease.
-//
-// A lease's Start is read before its grant or keepalive is sent, also in a batch. Its TTL is the whole
-// seconds that were requested, even if a member reports more. So the holder's deadline comes before the
-// expiry. Checks: conservative-deadline, TestStartPrecedesTheRequest, TestLeaseHasTheServersTTL,
-// TestLongerReportedTTLIsIgnored.
-//
-// Start does not show a suspend of the machine, but a lease's age counts it. A lease that has aged
-// while it was idle, during a wait or during a move is renewed before a call returns it. Checks:
-// TestSuspendBetweenLocks, TestWaitedGrantRenewsItsLease, TestSlowMoveRenewsItsLease.
-//
-// The writes, each with its condition and the checks that test it:
-//
-//   - A join creates the entry unless it exists. It is a transaction of its own, so Raft gives it a
-//     unique revision. A waiter's entry is rewritten at its grant only if it still exists, and no older
-//     one excludes it. A repeated join reads the entries ahead of it, and a watch alone grants nothing.
-//     Checks: exclusive, readers-exclusion, waited-grant, TestRepeatedJoinKeepsItsRevision,
-//     TestConcurrentJoinsHaveTheirOwnRevisions, TestWriterWithoutEntryIsNotGranted,
-//     TestReaderWithoutEntryIsNotGranted, TestRepeatedJoinStaysBehindTheHolder,
-//     TestWaiterNeedsAllRivalsToLeave.
-//   - A repeated Acquire of a granted request sends nothing. It needs the same key and mode, and a lock
-//     that is not known to be lost or transferred. Checks: TestRepeatedAcquireNeedsTheSameLiveGrant.
-//   - A keepalive has no condition, and a deposed leader can acknowledge it. So a renewal counts only
-//     if a request through a majority finds the entry in the same Raft term, and the keepalive took at
-//     most 10 s, on which the revocations of earlier releases rely. A slower one counts only if that
-//     request followed its reply. New refuses etcd's grpc-proxy, which answers keepalives itself.
-//     Checks: TestKeepaliveMustBeConfirmed, TestSlowKeepaliveCountsAfterASecondRead,
-//     TestRenewalFindsItsEntryThroughAMajority, TestExtendBatch, TestGRPCProxyIsRefused.
-//   - In a batch, each lease needs the reply to its own keepalive, and the read of its own entry.
-//     Checks: TestEachLeaseOfABatchNeedsItsOwnKeepalive, TestExtendBatch.
-//   - A release deletes the entry only if it has the same revision and lease. Checks:
-//     TestDelayedCopyOfRelease, TestFormerHolderNeitherFreesNorRegainsTheKey.
-//   - A release without a reply can take effect at any time, and so can such a withdrawal. So the
-//     request is never renewed or transferred to again, and its lease is not reused. Checks:
-//     TestUnansweredRelease, TestTransferAfterAnUnansweredWithdrawal.
-//   - A released request's lease is reused only if its join was sent once, so that no copy can be in
-//     flight. Otherwise it is revoked. The next grant counts its TTL from the lease's own grant or last
-//     confirmed renewal, and renews it unless that was at most 200 ms ago. A lease serves one request
-//     at a time, and a failed request whose join may have arrived keeps it. Checks: TestJoinReplyLost,
-//     TestReusedLeaseCountsFromItsLastRenewal, TestLeaseServesOneRequestAtATime,
-//     TestWithdrawalUndoesRefusedWrite.
-//   - A withdrawal revokes the request's lease, so a late copy cannot create an entry. It spares the
-//     lease of a released request, which may already serve the next. Checks:
-//     TestDelayedGrantAndJoinAfterWithdrawal, TestLateMoveOfAnEarlierTransfer,
-//     TestWithdrawalSparesALeaseThatWasPassedOn.
-//   - Close revokes no lease that holds a lock, or to which a transfer may have moved one. Checks:
-//     TestCloseKeepsAHeldKey, TestCloseKeepsTheKeyOfAnUnconfirmedTransfer.
-//   - A transfer moves a writer's entry to a new lease if it has the revision and lease that were read.
-//     It keeps the revision, so the key is never free. The former holder never reuses its lease. As a
-//     second line of defense, an ordinary transfer also revokes that lease. Checks: transfer-once,
-//     TestWriteNeedsTheEntryThatWasRead, TestFormerHolderNeitherFreesNorRegainsTheKey,
-//     TestTransferRevokesTheFormerLease.
-//   - A transfer counts only once the entry is on its lease, and until then revokes no lease that may
-//     have the entry. A repeat never shortens a lease that a call has returned. Checks:
-//     TestWriteNeedsTheEntryThatWasRead, TestFailedMoveKeepsTheKey,
-//     TestRepeatedTransferDoesNotShortenAReturnedLease.
-//   - A transfer that revokes the lock, as locker break --safe does, moves the entry twice. No renewal
-//     that starts after the first move counts. The second is to a lease that is granted after the
-//     first, with the holder's whole TTL. Checks: TestRevocationTakesTheWholeTTL,
-//     TestRevocationNeedsTheHoldersTTL, TestRevocationOutlastsARenewalBeforeItsMove.
-//   - The first move of a revocation may arrive late, and be the only one. It needs a lease of 10 s to
-//     exist, and moves the entry to one that lasts two TTLs and 1.5 s longer. That leaves a whole TTL,
-//     assuming that etcd removes the short lease at most one TTL and 1.5 s late. Checks:
-//     TestLateRevocationIsRefused.
-//   - Break deletes the entry with the given token, under the same condition as a release. Checks:
-//     break, TestWriteNeedsTheEntryThatWasRead.
-//   - A claim of a job's record only raises its fence. A write needs the fence's token, and a sequence
-//     number that is not lower. A deletion is not fenced. Checks: record-fence.
-//
-// A holder whose lock is broken or revoked gets a break marker in the same transaction. Its Backend watches
-// for markers, and reads those that it has missed. After a transfer, they go to the latest call.
-// Checks: TestReceiverLearnsOfARevocation, TestBreakBeforeWatchesStart,
-// TestRepeatedTransferHasTheLatestSettings.
-//
-// Once another cluster has replied, no grant or transfer counts until the endpoints agree again.
-// Checks: TestNoGrantAfterAnotherClusterHasReplied.
+// [safety.go] says why locks are safe under these assumptions.
 //
 // [etcd reference]: https://github.com/locker/locker/blob/main/docs/etcd.md
+// [safety.go]: https://github.com/locker/locker/blob/main/etcdbackend/safety.go
 package etcdbackend

@@ -2,6 +2,14 @@
 // server. It supports Linux and macOS; elsewhere [New] returns an error that matches
 // [errors.ErrUnsupported].
 //
+// # Example
+//
+//	client, err := locker.Open(ctx, "file:///var/lib/myapp/locks")
+//	if err != nil {
+//		return err
+//	}
+//	err = client.Do(ctx, "invoice/42", sendInvoice)
+//
 // # URLs
 //
 // Importing the package registers the scheme "file" with [locker.Open]:
@@ -19,46 +27,15 @@
 // All processes must share one kernel and its clock. Network file systems, directories shared with
 // virtual machines, and time namespaces are refused where they can be detected.
 //
-// # Why it is safe
+// # Assumptions
 //
-// It assumes one kernel, a disk that honors fsync, and that nobody revokes the lock or deletes its
-// files. After a deletion, tokens restart at the wall clock, which must have passed the last one.
+// The backend assumes one kernel, a disk that honors fsync, and that nobody revokes the lock or deletes
+// its files. After a deletion, tokens restart at the wall clock, which must have passed the last one.
 //
-// Every update of a key runs under the same flock(2). Leases expire by the boot clock, which cannot be
-// set. A reboot ends the holders along with their locks. Checks: TestGrantNeedsItsFileLocks.
-//
-// A lease's Start is no later than the reading from which its expiry counts. That is taken before the
-// write, however late the holder learns of it. So the holder's deadline comes first. Checks:
-// conservative-deadline, TestStartPrecedesTheWrite.
-//
-// The writes, each with its condition and the checks that test it:
-//
-//   - A grant, also one to a waiter, needs a key on which no unexpired lease excludes the request.
-//     Checks: exclusive, wait-bound, readers-exclusion.
-//   - A key's tokens come from one counter, under that same flock. It reserves them in blocks, and
-//     syncs each reservation before using it, so a crash can skip tokens but not repeat them. Checks:
-//     tokens-increase, TestTokensSurviveRebootWithoutTheClock, TestGrantNeedsItsFileLocks,
-//     TestReservationIsSyncedBeforeItsUse.
-//   - A renewal needs an unexpired lease with the request's ID. Checks: late-extend,
-//     TestExpiredLeaseIsNotRenewed.
-//   - A release or a withdrawal removes only the request with its ID, which is not granted again.
-//     Checks: late-release, acquire-is-idempotent, TestWithdrawalKeepsOtherWaiters.
-//   - A transfer needs a writer's ID and token. It replaces the ID, so the key is never free. A repeat,
-//     or one that revokes the lock, never shortens the lease. Checks: transfer-once, transfer,
-//     TestRevocationDoesNotShortenTheLease, TestRepeatedTransferDoesNotShortenTheLease.
-//   - Break needs the holder's token. Checks: break.
-//   - The sweep removes expired leases, and the files of dead processes. It removes a lease by an
-//     ordinary update, so its earlier looks at the expiry only save work. Checks: TestSweep.
-//   - A claim of a job's record only raises its fence. A write needs the fence's token, and a sequence
-//     number that is not lower. A deletion is not fenced. Checks: record-fence, TestRecordWaitsForItsFileLock.
-//
-// # Implementation
-//
-// Each held lock is a state file that lists the holders and the waiters. A process updates it under
-// flock(2) and commits with one rename or unlink, so a killed process leaves either the old state
-// or the new one. The releasing process grants the lock to the first waiter and wakes it through a
-// file that the waiter watches.
+// [safety.go] says why locks are safe under these assumptions.
 //
 // See docs/files.md in the repository for permissions and limits, docs/formats.md for the stored
 // format, and docs/platforms.md for what is tested on each system.
+//
+// [safety.go]: https://github.com/locker/locker/blob/main/filebackend/safety.go
 package filebackend

@@ -35,7 +35,7 @@ import (
 //   - The server would grant a session the same lock twice. So no attempt is sent on a shared
 //     session while another grant of the key is trying, held or lost, unless both are readers.
 //   - A release names its token, so repeating it cannot free a later grant.
-//   - Until a grant has ended, its session's idle timeout covers its TTL. The package comment says why.
+//   - Until a grant has ended, its session's idle timeout covers its TTL. safety.go says why.
 type state uint8
 
 const (

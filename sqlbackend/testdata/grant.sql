@@ -1,5 +1,5 @@
 -- The grant of one key on PostgreSQL, as the backend sends it to a server with default settings.
--- "Why it is safe" in ../doc.go has the other writes.
+-- "Why it is safe" in ../safety.go has the other writes.
 --
 --   $1 key   $2 request ID   $3 holder   $4 TTL in nanoseconds   $5 new version   $6 stamp
 --

@@ -85,11 +85,25 @@ func TestCitedChecksExist(t *testing.T) {
 	}
 }
 
+// TestPackageCommentsAreForUsers keeps the arguments out of the backends' documentation.
+func TestPackageCommentsAreForUsers(t *testing.T) {
+	testName := regexp.MustCompile(`\bTest[A-Z]\w+|Checks:`)
+	for _, file := range globFiles(t, "*backend/doc.go") {
+		text := readFiles(t, file)
+		if name := testName.FindString(text); name != "" {
+			t.Errorf("%s has %q, which belongs in safety.go", file, name)
+		}
+		if !strings.Contains(text, "# Assumptions") || !strings.Contains(text, filepath.Dir(file)+"/safety.go") {
+			t.Errorf("%s lacks its assumptions, or a link to safety.go", file)
+		}
+	}
+}
+
 func argumentFiles(t *testing.T) []string {
 	t.Helper()
-	files, err := filepath.Glob("*backend/doc.go")
-	if err != nil || len(files) == 0 {
-		t.Fatalf("found no backends: %v", err)
+	var files []string
+	for _, dir := range globFiles(t, "*backend") {
+		files = append(files, filepath.Join(dir, "safety.go"))
 	}
 	for _, m := range loadMutants(t) {
 		files = append(files, m.Argument())

@@ -29,7 +29,7 @@ func partOf(table string) part {
 	if p, ok := otherParts[table]; ok {
 		return p
 	}
-	return part{filepath.Join(table, "doc.go"), table}
+	return part{filepath.Join(table, "safety.go"), table}
 }
 
 // Mutant removes one condition of a safety argument.

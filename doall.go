@@ -137,7 +137,7 @@ func (set *lockSet) acquireInOrder(keys []string, s *settings) error {
 
 // settings returns the settings for the next request, which gets what is left of the wait.
 func (set *lockSet) settings(s settings) *settings {
-	s.idle = true
+	s.postponesHold = true
 	if !set.deadline.IsZero() {
 		s.wait = max(time.Until(set.deadline), time.Nanosecond) // zero would mean no limit
 	}

@@ -86,7 +86,7 @@ func newLock(ctx context.Context, c *Client, s *settings, req Request, admitted 
 		state:    statePending,
 		admitted: admitted,
 		lease:    Lease{Key: req.Key, ID: req.ID, Holder: req.Holder},
-		hold:     holdTime{postponed: s.idle},
+		hold:     holdTime{postponed: s.postponesHold},
 	}
 	l.ctx, l.cancel = context.WithCancelCause(context.WithoutCancel(ctx))
 	return l

@@ -246,7 +246,8 @@ type Lease struct {
 	Start time.Time
 	// State belongs to the backend that returned the lease, and callers and wrappers pass it back
 	// unchanged. It is nil in a withdrawal. In the lease that Transfer takes over, it may also be nil or
-	// another's value: the locker command sets one to mark a revocation for this module's backends.
+	// a value that the backend did not set: the locker command sets one to mark a revocation for this
+	// module's backends.
 	State any
 }
 

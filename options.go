@@ -49,7 +49,7 @@ type settings struct {
 	connectWait    time.Duration
 	permits        int
 	shared         bool
-	idle           bool // set by DoAll; see holdTime.postponed
+	postponesHold  bool // set by DoAll; see holdTime.postponed
 	campaigns      bool // set by Lead, which retries every outage
 	logger         *slog.Logger
 	observer       Observer

@@ -10,11 +10,13 @@ import (
 // with ErrClosed and cancels the contexts of [Client.Lead]. It keeps renewing held locks until every
 // Do and its compensation have returned and every lock from Acquire has been released. It also waits
 // for minimum holds that depend on this process (see [WithMinHold]). Then it calls Close.
-// A ticket that is being attached counts as running work.
+// A ticket that is being attached counts as running work. Inspect, List, Watch and Break fail with
+// ErrClosed too, even inside running work.
 //
 // If ctx is done first, Shutdown cancels the remaining locks' contexts with the cause ErrClosed and
 // returns ctx's error. Those locks are still renewed until their work returns, and the Client closes
-// itself afterwards. Do not call Close in that case: it would release them at once.
+// itself afterwards. Do not call Close in that case: it would release them at once. Do not close the
+// backend either.
 //
 // Give ctx a deadline. Otherwise a lock that is never released, as after a panic between Acquire and
 // Release, blocks Shutdown forever and is renewed meanwhile.

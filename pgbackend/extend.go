@@ -78,7 +78,7 @@ type renewal struct {
 // beginRenewal sends a heartbeat, or shares one. It does not wait.
 func (b *Backend) beginRenewal(g *grant) renewal {
 	r := renewal{grant: g}
-	lease, valid := b.renew(g, clock.Reading{}) // a zero time only checks the lease
+	lease, valid := b.currentLease(g)
 	if valid {
 		r.reply, r.sent = g.reservation.Heartbeat(lease.Start)
 	}
@@ -106,12 +106,24 @@ func (b *Backend) finishRenewal(ctx context.Context, r renewal) (locker.Lease, e
 	return locker.Lease{}, locker.ErrLost
 }
 
+// currentLease returns a grant's lease, and whether that is valid.
+func (b *Backend) currentLease(g *grant) (_ locker.Lease, valid bool) {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	return g.lease(), b.stillHeld(g)
+}
+
+// stillHeld ends a lease that has run out, and reports whether it is valid. It requires b.mu.
+func (b *Backend) stillHeld(g *grant) bool {
+	b.expireIfDue(g)
+	return g.state == stateHeld
+}
+
 // renew reports whether a lease is valid. If so, it moves the start forward to sent.
 func (b *Backend) renew(g *grant, sent clock.Reading) (_ locker.Lease, valid bool) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	b.expireIfDue(g)
-	if g.state != stateHeld {
+	if !b.stillHeld(g) {
 		return locker.Lease{}, false
 	}
 	if sent.Mono.After(g.start.Mono) {

@@ -15,6 +15,8 @@
 // One rule sizes the batches. A shard's requests together carry as many entries as the server has
 // answered in the last window. That is a seventh of the TTL, or more for a distant server or a busy
 // process, so batches shrink only while replies take longer than that, however uneven they are.
+// A pause counts for at most a third of a window. Batches grow past 64 only under a backlog, and return
+// to 64 on a prompt server without one.
 //
 // Each shard also limits its load in these ways:
 //

@@ -27,7 +27,7 @@ type stalls struct {
 	alarm      time.Time     // when the timer should fire; zero if it is stopped
 	yielding   time.Time     // when the yield in progress began; zero if there is none
 	schedDelay time.Duration // how long the latest yield took
-	longest    []stall       // those that no later one has matched, so their lengths fall
+	longest    []stall       // past stalls, each longer than all later ones
 }
 
 // setAlarm notes when the timer should fire next, or with a zero time that it has fired.

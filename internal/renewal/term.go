@@ -50,8 +50,8 @@ func (t Term) tolerance() time.Duration { return t.Period / toleranceDivisor }
 // replies routinely take up to an eighth. More would cost leases on a full server, where each must be
 // sent that much sooner. But a distant server's window must exceed its round trip.
 func (t Term) window(roundTrip time.Duration) time.Duration {
-	ttl := 3 * t.Period
-	return max(ttl/7, roundTrip*5/4)
+	usable := 3 * t.Period // the TTL less any WithMargin
+	return max(usable/7, roundTrip*5/4)
 }
 
 // timeout returns how long a request sent now may take before it is overdue.

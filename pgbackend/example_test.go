@@ -134,7 +134,8 @@ func ExampleLockSQLTx() {
 	// Output: <nil>
 }
 
-// The database rejects a writer that lost its lock without noticing.
+// The database rejects a writer that lost its lock without noticing. At the default isolation level,
+// GuardedTx is shorter.
 func ExampleGuard() {
 	ctx := context.Background()
 	conn, err := pgx.Connect(ctx, exampleURL)
@@ -149,7 +150,7 @@ func ExampleGuard() {
 	}
 
 	write := func(token uint64, cents int) error { // pass lock.Token()
-		return pgx.BeginFunc(ctx, conn, func(tx pgx.Tx) error {
+		return pgx.BeginTxFunc(ctx, conn, pgx.TxOptions{IsoLevel: pgx.Serializable}, func(tx pgx.Tx) error {
 			if err := pgbackend.Guard(ctx, tx, "balance/42", token); err != nil {
 				return err
 			}

@@ -15,6 +15,9 @@ import (
 
 // Guard runs one holder's transactions one at a time. To write in parallel, commit the token once,
 // and let each worker read it FOR SHARE. The next holder's Guard then waits for those transactions.
+//
+// The workers must use the lock's context. If they went on after a loss, their overlapping transactions
+// could keep the next holder waiting for good.
 func ExampleGuard_workers() {
 	ctx := context.Background()
 	pool, err := pgxpool.New(ctx, exampleURL)
@@ -28,17 +31,20 @@ func ExampleGuard_workers() {
 		return
 	}
 
-	const key = "import"
-	record := func(token uint64) error { // pass lock.Token()
-		return pgx.BeginFunc(ctx, pool, func(tx pgx.Tx) error { return pgbackend.Guard(ctx, tx, key, token) })
+	client, err := locker.Open(ctx, exampleURL)
+	if err != nil {
+		fmt.Println(err)
+		return
 	}
-	write := func(token uint64, page int) error {
+	defer client.Shutdown(context.Background())
+
+	write := func(ctx context.Context, lock *locker.Lock, page int) error {
 		return pgx.BeginTxFunc(ctx, pool, pgx.TxOptions{IsoLevel: pgx.RepeatableRead}, func(tx pgx.Tx) error {
 			var newest uint64
-			if err := tx.QueryRow(ctx, "SELECT token FROM locker_guards WHERE key = $1 FOR SHARE", key).Scan(&newest); err != nil {
+			if err := tx.QueryRow(ctx, "SELECT token FROM locker_guards WHERE key = $1 FOR SHARE", lock.Key()).Scan(&newest); err != nil {
 				return err
 			}
-			if newest != token {
+			if newest != lock.Token() {
 				return locker.ErrStaleToken
 			}
 			_, err := tx.Exec(ctx, "INSERT INTO pages VALUES ($1)", page)
@@ -46,21 +52,19 @@ func ExampleGuard_workers() {
 		})
 	}
 
-	const first, next = 1000, 1001 // the tokens of two successive holders
-	fmt.Println(record(first))
-	errs := make([]error, 4)
-	var workers sync.WaitGroup
-	for page := range errs {
-		workers.Go(func() { errs[page] = write(first, page) })
-	}
-	workers.Wait()
-	fmt.Println(errors.Join(errs...))
-
-	fmt.Println(record(next))
-	fmt.Println(errors.Is(write(first, 4), locker.ErrStaleToken))
-	// Output:
-	// <nil>
-	// <nil>
-	// <nil>
-	// true
+	err = client.Do(ctx, "import", func(ctx context.Context, lock *locker.Lock) error {
+		onlyRecord := func(context.Context, pgx.Tx) error { return nil }
+		if err := pgbackend.GuardedTx(ctx, pool, lock, onlyRecord); err != nil {
+			return err
+		}
+		errs := make([]error, 4)
+		var workers sync.WaitGroup
+		for page := range errs {
+			workers.Go(func() { errs[page] = write(ctx, lock, page) })
+		}
+		workers.Wait()
+		return errors.Join(errs...)
+	})
+	fmt.Println("error:", err)
+	// Output: error: <nil>
 }

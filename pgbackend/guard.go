@@ -24,7 +24,8 @@ const GuardTable = `CREATE TABLE IF NOT EXISTS locker_guards (
 // Guard makes the database reject a writer that has lost its lock. Call it in the transaction, before
 // any read, with the lock's token. If a higher token is recorded for the key, Guard returns
 // [locker.ErrStaleToken] and the caller must roll back. It needs the table [GuardTable], which
-// it finds through search_path. All writers of a key must find the same table.
+// it finds through search_path. All writers of a key must find the same table. [GuardedTx] does
+// all of a transaction's steps in one call.
 //
 // The token counts only once the transaction commits. After a rollback, earlier holders can still write.
 //
@@ -55,7 +56,7 @@ func guard(ctx context.Context, exec locker.Tx, key string, token uint64) error 
 	case pgerr.Code(err) == wire.LockNotAvailable:
 		return backend.Wrap(name, "guard", key, fmt.Errorf("another transaction is writing under this key: %w", err))
 	case pgerr.Code(err) == wire.UndefinedTable:
-		err = fmt.Errorf("table locker_guards does not exist: create it with GuardTable: %w", err)
+		err = fmt.Errorf("table locker_guards does not exist: create it with the statement pgbackend.GuardTable: %w", err)
 	case err == nil && rows == 0:
 		return fmt.Errorf("%w: %q was written with a greater token than %d", locker.ErrStaleToken, key, token)
 	}

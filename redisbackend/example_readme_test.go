@@ -52,15 +52,17 @@ func Example_existingClient() {
 		if err != nil {
 			return err
 		}
-		defer backend.Close() // leaves your client open
 		client, err := locker.New(backend)
 		if err != nil {
+			_ = backend.Close()
 			return err
 		}
 		defer func() {
 			ctx, cancel := context.WithTimeout(context.Background(), 10*time.Second)
 			defer cancel()
-			_ = client.Shutdown(ctx)
+			if client.Shutdown(ctx) == nil { // otherwise work still needs its locks
+				_ = backend.Close() // leaves your client open
+			}
 		}()
 
 		return client.Do(ctx, "invoice/42", sendInvoice)

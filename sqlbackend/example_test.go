@@ -65,6 +65,7 @@ func ExampleNew_pgxpool() {
 	// Output: postgres+table
 }
 
+// Guard is for a transaction that GuardedTx cannot begin, such as one with another isolation level.
 func ExampleGuard() {
 	ctx := context.Background()
 	db, err := sql.Open("pgx", databaseURL)
@@ -77,7 +78,7 @@ func ExampleGuard() {
 	}
 
 	write := func(token uint64) error { // pass lock.Token()
-		tx, err := db.BeginTx(ctx, nil)
+		tx, err := db.BeginTx(ctx, &sql.TxOptions{Isolation: sql.LevelSerializable})
 		if err != nil {
 			return err
 		}

@@ -37,7 +37,8 @@ const (
 // Limit idle transactions on the server, so that a frozen writer cannot block its successors. On
 // PostgreSQL, that does not end one that freezes during COPY or a large result; pg_terminate_backend does.
 //
-// Guard needs [PostgresGuardTable] or [MySQLGuardTable].
+// Guard needs [PostgresGuardTable] or [MySQLGuardTable]. [GuardedTx] does all of a transaction's steps in
+// one call.
 func Guard(ctx context.Context, tx *sql.Tx, dialect Dialect, key string, token uint64) error {
 	return backend.Wrap(string(dialect), "guard", key, guard(ctx, tx, dialect, key, token))
 }

@@ -2,6 +2,7 @@ package recipes
 
 import (
 	"context"
+	"database/sql"
 	"time"
 
 	"github.com/jackc/pgx/v5"
@@ -9,19 +10,21 @@ import (
 
 	"github.com/locker/locker"
 	"github.com/locker/locker/pgbackend"
+	"github.com/locker/locker/sqlbackend"
 )
 
-// Guarded runs update in a transaction that the database rejects if a later holder of the lock has
-// written. Call it in the work of Do or Lead. It needs the table [pgbackend.GuardTable].
-//
-// Here ctx may cancel the commit, because the next holder's guard waits for the transaction to end.
+// Update runs update in a transaction under the lock. The database rejects it if a later holder has
+// written. It needs the table [sqlbackend.PostgresGuardTable].
+func Update(ctx context.Context, client *locker.Client, db *sql.DB, key string, update func(context.Context, *sql.Tx) error) error {
+	return client.Do(ctx, key, func(ctx context.Context, lock *locker.Lock) error {
+		return sqlbackend.GuardedTx(ctx, db, sqlbackend.Postgres, lock, update)
+	}, locker.WithMaxHold(20*time.Second))
+}
+
+// Guarded is one guarded transaction on pgx. Call it in the work of Do or Lead. It has a time limit of
+// its own, because a leader has no maximum hold. It needs the table [pgbackend.GuardTable].
 func Guarded(ctx context.Context, pool *pgxpool.Pool, lock *locker.Lock, update func(context.Context, pgx.Tx) error) error {
 	ctx, cancel := context.WithTimeout(ctx, 20*time.Second)
 	defer cancel()
-	return pgx.BeginFunc(ctx, pool, func(tx pgx.Tx) error {
-		if err := pgbackend.Guard(ctx, tx, lock.Key(), lock.Token()); err != nil {
-			return err
-		}
-		return update(ctx, tx)
-	})
+	return pgbackend.GuardedTx(ctx, pool, lock, update)
 }

@@ -26,7 +26,7 @@ var (
 // A recipe is one piece of the manual's advice, inside a small application.
 type recipe struct {
 	name    string
-	printed passage
+	printed passage // zero if the manual only links to it
 	steps   []step
 	program program
 	check   func(*scene) error // judges the data once everything has ended
@@ -49,7 +49,13 @@ var (
 var manual = []recipe{
 	{
 		name:    "transaction",
-		printed: passage{page: "guide.md", after: "### Transactions", file: "transaction.go"},
+		printed: passage{page: "guide.md", after: "### Transactions", file: "guard.go"},
+		steps:   guardedSteps,
+		program: payInTransaction(recipes.Update),
+		check:   (*scene).checkPayments,
+	},
+	{
+		name:    "unguarded transaction",
 		steps:   plainSteps,
 		program: payInTransaction(recipes.Transact),
 		check:   (*scene).checkUnguardedPayments,
@@ -159,6 +165,9 @@ func TestManualPrintsTheRecipes(t *testing.T) {
 		return strings.ReplaceAll(string(text), "\t", "")
 	}
 	for _, r := range manual {
+		if r.printed == (passage{}) {
+			continue
+		}
 		_, code, _ := strings.Cut(read("../../docs/"+r.printed.page), r.printed.after)
 		_, code, _ = strings.Cut(code, "```go")
 		code, _, found := strings.Cut(code, "```")

@@ -93,11 +93,24 @@ func TestMetrics(t *testing.T) {
 		"locker.compensate.duration locker.backend=memory,locker.outcome=ok,locker.reason=taken 0",
 		"locker.held locker.backend=memory 0",
 		"locker.hold.duration locker.backend=memory,locker.outcome=lost,locker.reason=taken 6",
+		"locker.lost locker.backend=memory 1",
 		"locker.renew.delay locker.backend=memory 0",
 		"locker.renew.duration locker.backend=memory,locker.outcome=ok 0",
 	}
 	if got := metrics(t, nil); !slices.Equal(got, want) {
 		t.Errorf("got %q\nwant %q", got, want)
+	}
+}
+
+func TestLostStartsAtZero(t *testing.T) {
+	reader := metric.NewManualReader()
+	observer := must(lockerotel.NewObserver(lockerotel.Options{MeterProvider: metric.NewMeterProvider(metric.WithReader(reader))}))
+	const want = "locker.lost locker.backend=memory 0"
+	for _, kind := range []locker.EventKind{locker.EventAcquire, locker.EventRelease} {
+		observer(t.Context(), locker.Event{Kind: kind, Backend: "memory"})
+		if got := collect(t, reader); !slices.Contains(got, want) {
+			t.Errorf("after %v: got %q, want it to contain %q", kind, got, want)
+		}
 	}
 }
 

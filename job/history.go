@@ -158,11 +158,23 @@ func (s *state) checkClock(j Job, now time.Time) error {
 		return err
 	}
 	if j.length() != "" && isFuture(s.NewestPeriod, now, j.Offset) {
-		return fmt.Errorf("%w: the period %s has begun, but this host's time is %s; correct the clock if it is wrong, and then "+
-			"force the current period (Job.Force without At or Period, or without --period and with --force before --)",
-			ErrFuture, s.NewestPeriod, now.UTC().Format(time.RFC3339))
+		return fmt.Errorf("%w: the period %s has begun, but this host's time is %s", ErrFuture, s.NewestPeriod, now.UTC().Format(time.RFC3339))
 	}
 	return nil
+}
+
+// refuseFuture is checkClock for a call of period that was not admitted, and names the remedy. That is to
+// force the call itself if possible, because a job that processes yesterday must not run for today.
+func (s *state) refuseFuture(period string, j Job, now time.Time) error {
+	err := s.checkClock(j, now)
+	switch {
+	case err == nil, s.wrongClock(now) != nil: // that error has its remedy
+		return err
+	case s.isRepair(period, j, now):
+		return fmt.Errorf("%w; correct the clock if it is wrong, and then force this run (Job.Force, or --force before --)", err)
+	}
+	return fmt.Errorf("%w; until that period, earlier ones run only if they are forced (Job.Force, or --force before --); "+
+		"to end that, force the current period too, which then counts as done (leave out At and Period, or --period)", err)
 }
 
 // wrongClock returns an error that matches ErrFuture if a run of the newest period began well after now.
@@ -204,7 +216,7 @@ func (s *state) blockedSchedule(now time.Time) error {
 		return nil
 	}
 	return fmt.Errorf("%w: the period %s has been run, so earlier ones are refused; "+
-		"to undo that, run the job once with Job.Force, or without --period and with --force before --", ErrFuture, s.NewestPeriod)
+		"to undo that, force the next scheduled run (Job.Force, or --force before --)", ErrFuture, s.NewestPeriod)
 }
 
 // isRepair reports whether a forced run of period is the remedy for what checkClock objects to. Any

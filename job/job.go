@@ -22,7 +22,7 @@ var (
 	ErrSuperseded = errors.New("job: the period was skipped")
 	// ErrFuture means that the record has a run from the future, because this host's clock or another's
 	// is wrong, or because a period ahead has been run. Earlier periods then run only with [Job.Force].
-	// Forcing the current period repairs the record.
+	// The message says which forced run repairs the record: usually that of the refused call.
 	ErrFuture = errors.New("job: the record is from the future")
 
 	// ErrDone matches both [ErrSucceeded] and [ErrSuperseded].

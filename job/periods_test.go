@@ -211,6 +211,37 @@ func TestMistypedDateIsUndone(t *testing.T) {
 	}
 }
 
+func TestErrFutureNamesARunThatRepairs(t *testing.T) {
+	for name, c := range map[string]struct {
+		schedule, mistyped int
+		ownRunRepairs      bool
+	}{
+		"today":                        {0, 3, true},
+		"yesterday":                    {-1, 365, true},
+		"yesterday, behind a few days": {-1, 2, false},
+	} {
+		t.Run(name, func(t *testing.T) {
+			onSite(t, func(t *testing.T, s *site) {
+				s.do(forDay(c.schedule, succeed), nil)
+				time.Sleep(day)
+				s.do(forDay(c.mistyped, succeed), nil)
+				refused := forDay(c.schedule, succeed)
+				refused.Key = key
+				advice := fmt.Sprint(refused.Do(t.Context(), s.host.client))
+				equal(t, advice, strings.Contains(advice, "force this run"), c.ownRunRepairs)
+				equal(t, advice, strings.Contains(advice, "force the current period"), !c.ownRunRepairs)
+				s.do(forced(refused), nil)
+				if !c.ownRunRepairs {
+					s.do(forced(forDay(0, succeed)), nil)
+					time.Sleep(day)
+				}
+				time.Sleep(day)
+				s.do(forDay(c.schedule, succeed), nil)
+			})
+		})
+	}
+}
+
 func TestMonthsAndOffsets(t *testing.T) {
 	berlin := zone(t, "Europe/Berlin")
 	for _, tc := range []struct {

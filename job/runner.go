@@ -107,7 +107,7 @@ func (r *runner) skip(ctx context.Context, reason error) error {
 		r.skipped = true
 		return r.job.fail(reason)
 	}
-	if err := r.state.checkClock(r.job, time.Now()); err != nil {
+	if err := r.state.refuseFuture(r.period, r.job, time.Now()); err != nil {
 		if r.job.length() != "" && r.period == r.job.periodName(time.Now()) {
 			r.noteSkip(ctx) // see blockedSchedule
 		}

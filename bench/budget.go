@@ -48,6 +48,8 @@ var heldBudget = []target{
 	{scenario: "stall-10x", figure: rateAfter, limit: 1.2},
 	{scenario: overload.name, figure: capacityUsed, limit: 0.7},
 	{scenario: "uneven", figure: locksLost, limit: 0},
+	{scenario: "uneven-5x", figure: locksLost, limit: 0},
+	{scenario: "uneven-2s", figure: locksLost, limit: 0},
 	{scenario: "busy", figure: locksLost, limit: 0},
 }
 

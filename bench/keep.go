@@ -10,23 +10,23 @@ import (
 	"golang.org/x/sync/errgroup"
 )
 
-// keptLocks is how many locks a process holds in these scenarios.
-const keptLocks = 1000
-
 // hardship makes locks difficult to keep, although the server answers every request.
 type hardship struct {
+	locks      int           // that one process holds
 	jitter     time.Duration // each reply takes a random time of up to this
 	goroutines int           // that compute beside the renewals
 }
 
 var keepScenarios = []scenario{
-	hardship{jitter: time.Second}.scenario("uneven", "replies that take 0 to 1 s"),
-	hardship{goroutines: 50}.scenario("busy", "50 busy goroutines"),
+	hardship{locks: 1000, jitter: time.Second}.scenario("uneven", "replies that take 0 to 1 s"),
+	hardship{locks: 5000, jitter: time.Second}.scenario("uneven-5x", "replies that take 0 to 1 s"),
+	hardship{locks: 1000, jitter: 2 * time.Second}.scenario("uneven-2s", "replies that take 0 to 2 s"),
+	hardship{locks: 1000, goroutines: 50}.scenario("busy", "50 busy goroutines"),
 }
 
 func (h hardship) scenario(name, title string) scenario {
 	return scenario{
-		name: name, title: fmt.Sprintf("%d held locks and %s", keptLocks, title),
+		name: name, title: fmt.Sprintf("%d held locks and %s", h.locks, title),
 		figures: []figure{locksLost}, besideTicker: true, steady: true, run: h.run,
 	}
 }
@@ -40,7 +40,7 @@ func (h hardship) run(ctx context.Context, b *bench, p peer) ([]float64, error) 
 	defer link.close()
 	w, err := b.worker(ctx, p, job{
 		URL: link.url, TTL: longTTL, Span: b.short(3 * longTTL), Key: b.key(), Goroutines: h.goroutines,
-		Locks: b.small(keptLocks, 50), Spread: b.short(longTTL / 3),
+		Locks: b.small(h.locks, 50), Spread: b.short(longTTL / 3),
 	})
 	if err != nil {
 		return nil, err

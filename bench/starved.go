@@ -28,7 +28,7 @@ type starvation struct {
 var starvedScenarios = []scenario{
 	starvation{millicores: 250, goroutines: 64, locks: 1, ttl: longTTL}.scenario("starved"),
 	starvation{millicores: 100, goroutines: 40, locks: 1, ttl: time.Minute}.scenario("starved-long-ttl"),
-	starvation{millicores: 250, goroutines: 32, locks: keptLocks, ttl: 50 * time.Second}.scenario("starved-many"),
+	starvation{millicores: 250, goroutines: 32, locks: 1000, ttl: 50 * time.Second}.scenario("starved-many"),
 }
 
 const starvedHolders = 4

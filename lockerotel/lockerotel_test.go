@@ -187,6 +187,7 @@ func TestStandbyCanceledWaitAndFailedWork(t *testing.T) {
 		"locker.campaign.duration locker.backend=memory,locker.outcome=ok 59",
 		"locker.held locker.backend=memory 0",
 		"locker.hold.duration locker.backend=memory,locker.outcome=ok,locker.work=error 0",
+		"locker.lost locker.backend=memory 0",
 	}
 	if got := collect(t, reader); !slices.Equal(got, want) {
 		t.Errorf("got %q\nwant %q", got, want)

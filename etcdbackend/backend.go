@@ -165,8 +165,13 @@ func (b *Backend) refuseProxy(ctx context.Context) error {
 	if len(members) > 0 && members[0].ID == 0 {
 		return keepalive.ErrProxy
 	}
-	_, err = b.leases.KeepAlive(ctx, clientv3.NoLease)
-	// A gateway may require a header that one of the application's interceptors adds.
+	return b.firstKeepalive(ctx)
+}
+
+// firstKeepalive renews an unknown lease. If that is refused, it tries with the application's
+// interceptors, because a gateway may require a header that one of them adds.
+func (b *Backend) firstKeepalive(ctx context.Context) error {
+	_, err := b.leases.KeepAlive(ctx, clientv3.NoLease)
 	refused := err != nil && !errors.Is(err, locker.ErrUnavailable)
 	if refused && b.token.UseInterceptors() {
 		_, err = b.leases.KeepAlive(ctx, clientv3.NoLease)

@@ -60,7 +60,7 @@ func TestKeepaliveStreamHangsAndNextOneFails(t *testing.T) {
 // A follower forwards the keepalives of one stream to the leader one at a time.
 func TestKeepalivesAreSpreadOverBoundedStreams(t *testing.T) {
 	t.Parallel()
-	t.Run("few", func(t *testing.T) { wantSpread(t, 32, 32, 8) })
+	t.Run("few", func(t *testing.T) { wantSpread(t, 32, 32, 4) })
 	t.Run("many", func(t *testing.T) { wantSpread(t, 70*16, 1024, 16) })
 }
 

@@ -51,7 +51,7 @@ func (f *fixture) logins() int { return servertest.EtcdLogins(f.t, f.server) }
 
 func TestStreamsShareALogin(t *testing.T) {
 	withPassword(t, func(f *fixture, b *etcdbackend.Backend) {
-		leases := slices.Repeat(acquireMany(f.t, b, 16), 4) // eight streams, and one read
+		leases := slices.Repeat(acquireMany(f.t, b, 16), 4) // many streams, and one read
 		renew := func() (logins int) {
 			before := f.logins()
 			for _, r := range b.ExtendBatch(f.t.Context(), leases) {

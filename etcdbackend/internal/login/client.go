@@ -8,7 +8,6 @@ import (
 
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"google.golang.org/grpc"
-	"google.golang.org/grpc/connectivity"
 
 	"github.com/locker/locker"
 	"github.com/locker/locker/etcdbackend/internal/rpc"
@@ -85,5 +84,3 @@ func (a sharedAuth) Authenticate(ctx context.Context, _, _ string) (*clientv3.Au
 	r := a.logins.do(ctx)
 	return r.reply, r.err
 }
-
-func connected(conn *grpc.ClientConn) bool { return conn.GetState() == connectivity.Ready }

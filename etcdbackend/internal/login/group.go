@@ -11,6 +11,7 @@ import (
 	"time"
 
 	clientv3 "go.etcd.io/etcd/client/v3"
+	"google.golang.org/grpc/connectivity"
 
 	"github.com/locker/locker"
 	"github.com/locker/locker/internal/backend"
@@ -98,7 +99,8 @@ func (g *group) run(ctx context.Context) result {
 	var copies sync.WaitGroup
 	copies.Go(send)
 	for n := 0; pace.Sleep(ctx, hedgeBackoff.Delay(n)); n++ {
-		if len(g.client.Endpoints()) > 1 && connected(g.client.ActiveConnection()) {
+		connected := g.client.ActiveConnection().GetState() == connectivity.Ready
+		if connected && len(g.client.Endpoints()) > 1 {
 			copies.Go(send)
 		}
 	}

@@ -10,9 +10,9 @@ import (
 	"github.com/locker/locker/sqlbackend"
 )
 
+// The test is not parallel, because a slow reply during Open would count as trouble.
 func TestSurplusConnections(t *testing.T) {
 	servertest.Long(t)
-	t.Parallel()
 	d := startPostgres(t)
 	given := openDB(t, "pgx", d.server.URL)
 	given.SetMaxIdleConns(8)
@@ -21,25 +21,24 @@ func TestSurplusConnections(t *testing.T) {
 	defer onGiven.Close()
 	fromURL := func() *sqlbackend.Backend { return open(t, d.url, locker.Config{}) }
 
+	const opened, quick, slow = 6, time.Millisecond, time.Second
 	var all sync.WaitGroup
 	for name, test := range map[string]struct {
-		backend      *sqlbackend.Backend
-		statement    string
-		opened, kept int
+		backend     *sqlbackend.Backend
+		first, then time.Duration // reply times
+		kept        int
 	}{
-		"all-but-the-last-are-closed":   {fromURL(), "SELECT 1", 6, 1},
-		"a-quiet-client-keeps-its-two":  {fromURL(), "SELECT 1", 2, 2},
-		"a-slow-server-needs-them":      {fromURL(), "SELECT pg_sleep(0.3)", 6, 6},
-		"the-application-has-its-rules": {onGiven, "SELECT 1", 6, 6},
+		"after-trouble":           {fromURL(), slow, quick, 1},
+		"after-a-burst":           {fromURL(), quick, quick, opened},
+		"on-a-slow-server":        {fromURL(), slow, slow, opened},
+		"on-the-applications-own": {onGiven, slow, quick, opened},
 	} {
 		all.Go(func() {
 			t.Run(name, func(t *testing.T) {
-				openIdle(t, test.backend, test.opened)
-				for range 16 { // for longer than a surplus is kept
-					_, err := test.backend.QueryValue(t.Context(), test.statement)
-					check(t, err)
-					time.Sleep(500 * time.Millisecond)
-				}
+				openIdle(t, test.backend, opened)
+				test.backend.SetReplyTime(test.first)
+				test.backend.SetReplyTime(test.then)
+				time.Sleep(9 * time.Second) // longer than a surplus is kept
 				if got := test.backend.DB().Stats().OpenConnections; got != test.kept {
 					t.Errorf("%d connections are open, want %d", got, test.kept)
 				}

@@ -75,11 +75,13 @@ type tradeoff struct {
 //     as on the other backends. With a goroutine for each renewal, a busy process lost locks.
 //   - A third-party ExtendBatch whose time grows with its size can lose locks that ca08d97 kept, unless a full batch
 //     returns within a seventh of the TTL. It looks like a slow server, on which small batches lose locks.
-//   - A table's pool logs in again for a burst that follows 6 s of quiet, and not only after a minute as in 5c341d2.
+//   - For 30 s after a slow reply or a failed connection, a table's pool logs in again after 6 s of quiet, and not
+//     after a minute as in 5c341d2. That can fail a call with a short deadline, or cost locks if logins are slow.
 //     A fleet that kept its connections after a pause left none for the application.
-//   - If etcd accepts a connection but never answers the login, Open fails after 13 s to a minute, and not after
+//   - If etcd accepts a connection but never answers the login, Open fails after 7 s to a minute, and not after
 //     dial_timeout as in 5c341d2. That server looks like one that is checking the passwords of a fleet.
-//   - If an etcd token is refused while a member is frozen, the login can take 2 s instead of 0.3 s as in 5c341d2.
+//   - If an etcd token is refused while a member is frozen, the login is repeated after 2, 6 and 14 s, and not every
+//     0.3 s as in 5c341d2. That can cost locks, above all with a short TTL.
 //     Earlier repeats kept a busy server from ever catching up.
 //   - The stream interceptors of the application's etcd client do not see keepalives if it has a password, unlike
 //     in 5c341d2. They can only be passed together with the one that logs in.

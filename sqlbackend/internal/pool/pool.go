@@ -54,10 +54,10 @@ type Pool struct {
 	shortage       shortage     // see Blame
 	replyTime      atomic.Int64 // how long the latest successful statement took; see pingTime
 
-	mu      sync.Mutex
-	sent    map[*flight]time.Time // when each was sent, or last seen on the server
-	suspect chan struct{}         // wakes the watchdog
-	grown   chan struct{}         // wakes shrink
+	mu       sync.Mutex
+	sent     map[*flight]time.Time // when each was sent, or last seen on the server
+	suspect  chan struct{}         // wakes the watchdog
+	troubled chan struct{}         // wakes shrink
 }
 
 // flight is a statement that awaits its reply.
@@ -99,7 +99,7 @@ func New(db *sql.DB, owned bool, activity string) *Pool {
 		activity:      activity,
 		sent:          map[*flight]time.Time{},
 		suspect:       make(chan struct{}, 1),
-		grown:         make(chan struct{}, 1),
+		troubled:      make(chan struct{}, 1),
 	}
 	p.gate.Go(p.watch)
 	return p
@@ -228,6 +228,7 @@ func tryInPlace[T any](ctx context.Context, p *Pool, place int, free func(), sen
 		defer context.AfterFunc(lifetime, func() { abort(locker.ErrClosed) })()
 		conn, err := p.connect(detached)
 		if err != nil {
+			p.noteTrouble()
 			done <- err
 			return
 		}
@@ -264,6 +265,9 @@ func tryInPlace[T any](ctx context.Context, p *Pool, place int, free func(), sen
 func (p *Pool) noteReplyTime(took time.Duration) {
 	p.replyTime.Store(int64(took))
 	p.places.slow.Store(took > pace.Silence)
+	if took >= troubledReply {
+		p.noteTrouble()
+	}
 }
 
 // tagFor returns a tag that no other statement in flight has. If possible it belongs to the connection,
@@ -326,13 +330,11 @@ func (p *Pool) take(ctx context.Context, priority Priority) (place int, free fun
 // demoted this one has probably done the same to the idle ones.
 func (p *Pool) release(conn *sql.Conn, err error) {
 	if spoilsConnection(err) {
+		p.noteTrouble()
 		discard(conn)
 		p.dropIdle()
 	}
 	_ = conn.Close() // fails if it was discarded
-	if p.db.Stats().OpenConnections > quietConns {
-		p.noteGrowth()
-	}
 }
 
 // spoilsConnection reports whether another connection might not have had err.

@@ -3,23 +3,23 @@ package pool
 import (
 	"context"
 	"time"
-
-	"github.com/locker/locker/internal/pace"
 )
 
-// In a pause of the server, each statement opens a connection. A fleet that kept them all would leave
-// none for the application, so a pool that was opened from a URL closes those that it no longer needs.
+// While a server is in trouble, each statement opens a connection. A fleet that kept them all would leave
+// none for the application, so afterwards a pool from a URL closes those that it no longer needs.
+//
+// What a burst opens on a healthy server is left to the pool's idle time. If the next burst had to log
+// in, calls with a short deadline would fail, and so would renewals on a server that has become slow.
 const (
+	// troubledReply is the reply time that counts as trouble. Nothing is closed while replies take that
+	// long, because a login takes several of them.
+	troubledReply = 250 * time.Millisecond
 	// surplusAfter is how long a connection is kept after it was last needed. It exceeds the interval
 	// of renewals at the default TTL, which would otherwise log in each time.
 	surplusAfter = 6 * time.Second
-	// shrinkInterval is how often a pool that has grown looks for a surplus.
+	// The pool looks for a surplus every shrinkInterval, until shrinkFor after the latest trouble.
 	shrinkInterval = 500 * time.Millisecond
-	// quietConns is what a quiet client needs: one connection for a call, and one for the clean-up.
-	quietConns = 2
-	// keepAllFrom is the reply time from which a pool keeps its connections. A login takes several round
-	// trips, so on a slow server the next calls might not get them back in time.
-	keepAllFrom = 250 * time.Millisecond
+	shrinkFor      = 30 * time.Second
 )
 
 type fromURLKey struct{}
@@ -36,27 +36,38 @@ func (p *Pool) ShrinkIfFromURL(ctx context.Context) {
 	}
 }
 
-// noteGrowth wakes shrink.
-func (p *Pool) noteGrowth() {
+// noteTrouble reports a slow or overdue reply, or a connection that has failed.
+func (p *Pool) noteTrouble() {
 	select {
-	case p.grown <- struct{}{}:
+	case p.troubled <- struct{}{}:
 	default:
 	}
 }
 
-// shrink closes surplus connections after each growth, until one is left.
+// shrink closes surplus connections for a while after any trouble.
 func (p *Pool) shrink(ctx context.Context) {
+	var until time.Time
+	var next <-chan time.Time // nil while there has been no recent trouble
 	for {
 		select {
-		case <-p.grown:
+		case <-p.troubled:
+			until = time.Now().Add(shrinkFor)
+		case <-next:
+			next = nil
+			p.closeSurplus()
 		case <-ctx.Done():
 			return
 		}
-		for p.db.Stats().OpenConnections > 1 && pace.Sleep(ctx, shrinkInterval) {
-			needed := max(1, p.places.usedWithin(surplusAfter))
-			if p.db.Stats().Idle > needed && p.ReplyTime() < keepAllFrom {
-				p.closeIdleBeyond(needed)
-			}
+		if next == nil && time.Now().Before(until) {
+			next = time.NewTimer(shrinkInterval).C
 		}
+	}
+}
+
+// closeSurplus closes the idle connections that have not been needed lately, but never the last.
+func (p *Pool) closeSurplus() {
+	needed := max(1, p.places.usedWithin(surplusAfter))
+	if p.db.Stats().Idle > needed && p.ReplyTime() < troubledReply {
+		p.closeIdleBeyond(needed)
 	}
 }

@@ -99,7 +99,7 @@ func (p *Pool) probe(ctx context.Context) (running []string, err error) {
 		return nil, err
 	}
 	defer conn.Close()
-	p.noteGrowth()
+	p.noteTrouble()
 	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
 	defer cancel()
 	self := p.tag + "probe */ "

@@ -149,6 +149,8 @@ func renew(ctx context.Context, f *fixture) error {
 		{name: "shortened", ttl: held, change: func(r *casbackend.Record) { r.TTL /= 2 }},
 		{name: "expired", ttl: locker.MinTTL},
 		{name: "also held", ttl: 2 * held, renewed: true},
+		// A record must match its own entry, and not just any of the batch.
+		{name: "lengthened", ttl: held, change: func(r *casbackend.Record) { r.TTL = 2 * held }},
 	}
 	var batch, stored []casbackend.Entry
 	for _, c := range cases {

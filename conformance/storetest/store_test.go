@@ -182,6 +182,16 @@ func (s *server) renew(e casbackend.Entry) casbackend.Version {
 	return version
 }
 
+// mixUp plants the bug of a condition such as "ttl IN (...)", which any entry of the batch can meet.
+func (s *server) mixUp(e casbackend.Entry, batch []casbackend.Entry) casbackend.Entry {
+	for _, other := range batch {
+		if s.bug == "Renew accepts any TTL of the batch" && other.TTL == s.get(e.Key).TTL {
+			e.TTL = other.TTL
+		}
+	}
+	return e
+}
+
 func (s *server) apply(m message) (reply message) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -194,7 +204,7 @@ func (s *server) apply(m message) (reply message) {
 		}
 	case "renew":
 		for _, e := range m.Entries {
-			reply.Versions = append(reply.Versions, s.renew(e))
+			reply.Versions = append(reply.Versions, s.renew(s.mixUp(e, m.Entries)))
 		}
 	case "list":
 		for _, key := range slices.Sorted(maps.Keys(s.entries)) {

@@ -39,7 +39,7 @@ var bugs = map[string][]string{
 	"watch":                 {"Watch does not wait", "Watch reports only later changes"},
 	"stream":                {"Stream reports only later writes", "Stream ends after one write"},
 	"list":                  {"List ignores the cursor", "List stops after one page"},
-	"renew":                 {"Renew ignores the ID", "Renew ignores the token", "Renew ignores the TTL", "Renew revives a record", "Renew reports every record", "Renew moves the time back"},
+	"renew":                 {"Renew ignores the ID", "Renew ignores the token", "Renew ignores the TTL", "Renew revives a record", "Renew reports every record", "Renew moves the time back", "Renew accepts any TTL of the batch"},
 	"expired":               {"Expired ignores the TTL", "Expired ignores the age"},
 	"delete":                {"Delete ignores the version"},
 	"prune":                 {"Prune ignores the version", "Prune does nothing"},

@@ -114,25 +114,39 @@ func extendBatch(t *trial) {
 	t.release(l, replaced) // the first held lease takes the same key
 	held := make([]locker.Lease, t.many(60))
 	t.parallel(len(held), func(i int) { held[i] = t.acquire(l, t.key(strconv.Itoa(i)), ttl(t.long)) })
+	// By the batch, this one has about one TTL left. So it ends early if it gets the first lease's TTL, even
+	// on a server that keeps the later expiry.
+	longer := t.acquire(l, t.key("longer"), ttl(t.allowed(t.freed()+t.TTL)))
 	t.pass(time.Until(expired.Start.Add(t.freed() - t.TTL/4)))
 	short := []locker.Lease{t.acquire(l, t.key("short")), t.acquire(l, t.key("short too"))}
 	t.pass(t.TTL / 4)
 
 	lost := []locker.Lease{replaced, expired, released, superseded}
-	batch := slices.Concat(short[:1], lost[:2], held[:1], short[1:], lost[2:], held)
-	var renewed []locker.Lease
+	batch := slices.Concat([]locker.Lease{short[0], longer, replaced, held[0], short[1]}, lost[1:], held)
+	renewed := make(map[string]locker.Lease) // by ID
 	for chunk := range slices.Chunk(batch, limit) {
 		for i, r := range t.sendBatch(t.ctx, l, chunk) {
 			isLost := slices.ContainsFunc(lost, func(l locker.Lease) bool { return l.ID == chunk[i].ID })
-			if t.verifyRenewal(chunk[i], r, isLost) && r.Lease.TTL < t.long {
-				renewed = append(renewed, r.Lease)
+			if t.verifyRenewal(chunk[i], r, isLost) {
+				renewed[r.Lease.ID] = r.Lease
 			}
 		}
 	}
 	t.mustBeFree(other, expired.Key)
 	t.mustBeFree(other, released.Key)
-	t.parallel(len(renewed), func(i int) { t.expires(other, renewed[i]) })
+	timed := []locker.Lease{short[0], short[1], longer}
+	t.parallel(len(timed), func(i int) {
+		if lease, ok := renewed[timed[i].ID]; ok {
+			t.hasItsOwnTTL(l, other, lease)
+		}
+	})
 	t.undisturbed(other, successor)
+	// A result must not have another's State. Of two neighbors, at most one was the first of its batch.
+	held, lastTwo := held[:len(held)-2], held[len(held)-2:]
+	for _, lease := range lastTwo {
+		t.release(l, renewed[lease.ID])
+		t.mustBeFree(other, lease.Key)
+	}
 	t.parallel(len(held), func(i int) { t.mustBeHeld(other, held[i].Key) })
 
 	t.batchOnBadNetwork(l, net, held[:min(limit, 4)])
@@ -143,6 +157,26 @@ func extendBatch(t *trial) {
 	if err := t.sendBatch(t.ctx, l, held[:1])[0].Err; !errors.Is(err, locker.ErrClosed) {
 		t.Errorf(Hygiene, "ExtendBatch after Close returned %v, want ErrClosed", err)
 	}
+}
+
+// hasItsOwnTTL verifies that a lease from a batch expires on time if it has the suite's TTL, and that
+// a longer one is still held after that.
+func (t *trial) hasItsOwnTTL(l, observer locker.Locker, lease locker.Lease) {
+	if lease.TTL <= t.freed() {
+		t.expires(observer, lease)
+		return
+	}
+	t.pass(time.Until(lease.Start.Add(t.freed())))
+	rival, held := t.try(observer, lease.Key)
+	if held {
+		_ = l.Release(t.ctx, lease) // it may just have expired
+		return
+	}
+	if left := early(lease, time.Now()); left > 0 {
+		t.Errorf(Exclusion, "%q should be held for another %v of the TTL of %v that ExtendBatch returned, but another client "+
+			"acquired it; does each lease of a batch get its own TTL?", lease.Key, left, lease.TTL)
+	}
+	t.release(observer, rival)
 }
 
 // batchesStayWithReceiver verifies that a type which embeds l, or a Locker inside it, gets no batches.

@@ -16,16 +16,21 @@ import (
 type batchBug string
 
 const (
-	correctBatches     batchBug = "correct"
-	batchesForAnyone   batchBug = "batches-for-anyone"
-	batchFailsTogether batchBug = "batch-fails-together"
-	batchHidesLoss     batchBug = "batch-hides-loss"
-	batchSortsResults  batchBug = "batch-sorts-results"
-	batchMergesKeys    batchBug = "batch-merges-keys" // leases on one key share a result
-	batchSharesTTL     batchBug = "batch-shares-ttl"
-	batchStartsAtReply batchBug = "batch-starts-at-reply"
-	batchIgnoresErrors batchBug = "batch-ignores-errors"
-	shardSendsRequests batchBug = "shard-sends-requests"
+	correctBatches              batchBug = "correct"
+	batchesForAnyone            batchBug = "batches-for-anyone"
+	batchFailsTogether          batchBug = "batch-fails-together"
+	batchHidesLoss              batchBug = "batch-hides-loss"
+	batchSortsResults           batchBug = "batch-sorts-results"
+	batchMergesKeys             batchBug = "batch-merges-keys" // leases on one key share a result
+	batchSharesTTL              batchBug = "batch-shares-ttl"
+	batchSharesTTLButKeepsLater batchBug = "batch-shares-ttl-but-keeps-the-later-expiry"
+	batchReportsLastTTL         batchBug = "batch-reports-the-last-ttl"
+	batchSharesKey              batchBug = "batch-shares-key"
+	batchSharesID               batchBug = "batch-shares-id"
+	batchSharesToken            batchBug = "batch-shares-token"
+	batchStartsAtReply          batchBug = "batch-starts-at-reply"
+	batchIgnoresErrors          batchBug = "batch-ignores-errors"
+	shardSendsRequests          batchBug = "shard-sends-requests"
 )
 
 var plantedBatchBugs = []struct {
@@ -40,6 +45,11 @@ var plantedBatchBugs = []struct {
 	{batchSortsResults, "extend-batch", "in the place of"},
 	{batchMergesKeys, "extend-batch", "failed for the held key"},
 	{batchSharesTTL, "extend-batch", "should be held"},
+	{batchSharesTTLButKeepsLater, "extend-batch", "get its own TTL"},
+	{batchReportsLastTTL, "extend-batch", "get its own TTL"},
+	{batchSharesKey, "extend-batch", "failed for the held key"},
+	{batchSharesID, "extend-batch", "failed for the held key"},
+	{batchSharesToken, "extend-batch", "changed the token"},
 	{batchStartsAtReply, "extend-batch", "after it sent the request"},
 	{batchIgnoresErrors, "extend-batch-under-faults", "two holders"},
 	{shardSendsRequests, "shard", "calls of Shard sent"},
@@ -74,13 +84,24 @@ func (b *batcher) ExtendBatch(ctx context.Context, leases []locker.Lease) []lock
 	}
 	results := make([]locker.ExtendResult, len(leases))
 	for i, lease := range leases {
-		if b.bug == batchSharesTTL {
+		switch b.bug {
+		case batchSharesTTL:
 			lease.TTL = leases[0].TTL
+		case batchSharesTTLButKeepsLater:
+			lease.TTL = max(leases[0].TTL, remaining(lease))
+		case batchSharesKey:
+			lease.Key = leases[0].Key
+		case batchSharesID:
+			lease.ID = leases[0].ID
 		}
 		start, r := time.Now(), &results[i]
 		r.Lease, r.Err = b.Extend(ctx, lease)
 		r.Lease.TTL = leases[i].TTL
 		switch {
+		case b.bug == batchReportsLastTTL:
+			r.Lease.TTL = leases[len(leases)-1].TTL
+		case b.bug == batchSharesToken:
+			r.Lease.Token = leases[0].Token
 		case b.bug == batchStartsAtReply:
 			r.Lease.Start = time.Now()
 		case b.bug == batchMergesKeys:
@@ -120,6 +141,43 @@ func TestPlantedBatchBugsAreCaught(t *testing.T) {
 			})
 		})
 	}
+}
+
+// sharesState keeps each lease in its own State, and gives all results of a batch that of the first.
+type sharesState struct{ *batcher }
+
+func (s sharesState) BatchLimit(l locker.Locker) int {
+	if l != s {
+		return 0
+	}
+	return 16
+}
+
+func (s sharesState) ExtendBatch(ctx context.Context, leases []locker.Lease) []locker.ExtendResult {
+	results := s.batcher.ExtendBatch(ctx, leases)
+	for i := range results {
+		results[i].Lease.State = leases[0]
+	}
+	return results
+}
+
+func (s sharesState) Release(ctx context.Context, lease locker.Lease) error {
+	if inState, ok := lease.State.(locker.Lease); ok {
+		lease = inState
+	}
+	return s.batcher.Release(ctx, lease)
+}
+
+func TestBatchThatSharesAStateIsCaught(t *testing.T) {
+	faketime.Test(t, func(t *testing.T) {
+		h := batchHarness(t, correctBatches)
+		open := h.Open
+		h.Open = func(ctx context.Context, net *Network) (locker.Locker, error) {
+			l, err := open(ctx, net)
+			return sharesState{l.(*batcher)}, err
+		}
+		saw(t, runNamed(t, h, "extend-batch"), Failed, "should be free")
+	})
 }
 
 // The batcher is behind Wrap in the second harness, which must forward batches and shards.

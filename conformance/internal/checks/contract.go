@@ -269,9 +269,9 @@ func ttlPerCall(t *trial) {
 	raised := []time.Duration{locker.MinTTL, max(locker.MinTTL, t.caps.MinTTL/2), t.TTL + t.caps.Granularity/2 + 1, t.TTL * 29 / 20}
 	t.parallel(len(raised), func(i int) {
 		d := raised[i]
-		lease := t.acquire(l, t.key(fmt.Sprint("raised ", i)), ttl(d), noExtend)
+		lease := t.acquireBriefly(l, t.key(fmt.Sprintf("raised %d, with a TTL of %v", i, d)), d)
 		if want := max(d, t.caps.MinTTL); lease.TTL < want || lease.TTL >= want+step || lease.TTL%step != 0 {
-			t.Errorf(Hygiene, "requested a TTL of %v and got %v, but MinTTL is %v and Granularity is %v",
+			t.Errorf(Hygiene, "requested a TTL of %v and got %v, but Capabilities.MinTTL is %v and Granularity is %v",
 				d, lease.TTL, t.caps.MinTTL, t.caps.Granularity)
 		}
 		t.expires(observer, lease)
@@ -295,6 +295,25 @@ func ttlPerCall(t *trial) {
 		t.undisturbed(l, longest) // an overflow would have shortened it
 	}
 	t.spawned.Wait()
+}
+
+// acquireBriefly is acquire for a lease without renewals, whose TTL may be below the server's minimum.
+func (t *trial) acquireBriefly(l locker.Locker, key string, d time.Duration) locker.Lease {
+	if d >= t.TTL {
+		return t.acquire(l, key, ttl(d), noExtend)
+	}
+	lease, err := t.acquireFree(l, key, ttl(d), noExtend)
+	if err == nil {
+		return lease
+	}
+	t.warm(l) // the suite's own TTL works
+	class := Liveness
+	if _, again := t.acquireFree(l, key+", again", ttl(d), noExtend); again != nil {
+		class = Hygiene // a slow server does not explain that
+	}
+	t.Fatalf(class, "Acquire of a free key with a TTL of %v failed: %v; Capabilities.MinTTL is %v: declare the server's "+
+		"shortest TTL there, and raise shorter requests to it", d, err, t.caps.MinTTL)
+	return lease
 }
 
 // reportsGrantedTTL asks Extend for a longer TTL, as a minimum hold does. The backend may refuse, or grant

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/locker/locker"
@@ -16,6 +17,7 @@ var interruptionChecks = []check{{
 	name: "errors-are-not-answers",
 	clause: "If a connection is reset or the context is canceled during any request of a call, the call " +
 		"returns an error or the true result. A damaged reply to an Acquire of a held key is not a grant. " +
+		"A proxy's error is neither a free key nor a lost lock. " +
 		"A plain ErrHeld, a Refuser's ErrRefused and a withdrawal each leave nothing behind.",
 	long: true,
 	run:  errorsAreNotAnswers,
@@ -52,31 +54,30 @@ const (
 // interruptedCall is a scenario with a check of the call's result.
 type interruptedCall struct {
 	scenario
-	acquires bool // the call is an Acquire
-	holds    bool // the client holds the key before the call
-	damaged  bool // its replies are also damaged
+	acquires bool           // the call is an Acquire
+	holds    bool           // the client holds the key before the call
+	damage   []interruption // what is also done to its replies
 	verify   func(e *execution, err error)
 }
 
 // interruptions returns the ways in which the call is cut short.
 func (c interruptedCall) interruptions() []interruption {
-	ways := []interruption{cancellation, resetBeforeRequest, resetBeforeReply}
-	if c.damaged {
-		ways = append(ways, truncatedReply, gatewayError)
-	}
-	return ways
+	return append([]interruption{cancellation, resetBeforeRequest, resetBeforeReply}, c.damage...)
 }
 
 var interruptedCalls = []interruptedCall{
 	{scenario: acquireNew, acquires: true, verify: verifyAcquire},
-	{scenario: acquireHeld, acquires: true, damaged: true, verify: func(*execution, error) {}}, // the ledger reports a grant
+	{
+		scenario: acquireHeld, acquires: true, damage: []interruption{truncatedReply, gatewayError},
+		verify: func(*execution, error) {}, // the ledger reports a grant
+	},
 	{scenario: extendOf(longLease), holds: true, verify: verifyExtend},
 	{scenario: extendOf(renewedLease), holds: true, verify: verifyExtend},
 	{scenario: releaseOf(longLease), holds: true, verify: verifyRelease},
 	{scenario: releaseOf(renewedLease), holds: true, verify: verifyRelease},
 	{scenario: cleanupOf(longLease), holds: true, verify: verifyRelease},
-	{scenario: readOf("Inspect", inspectFinds), verify: verifyRead},
-	{scenario: readOf("List", listFinds), verify: verifyRead},
+	{scenario: readOf("Inspect", inspectFinds), damage: []interruption{gatewayError}, verify: verifyRead},
+	{scenario: readOf("List", listFinds), damage: []interruption{gatewayError}, verify: verifyRead},
 }
 
 var (
@@ -97,6 +98,7 @@ func errorsAreNotAnswers(t *trial) {
 	held := t.acquire(guard, t.key("held"), ttl(t.long))
 	defer t.release(guard, held)
 	deadline := time.Now().Add(min(t.watchdog(), t.long) / 2)
+	var finished atomic.Int32 // workers
 	t.parallel(workers, func(worker int) {
 		l, net := t.open()
 		client, rival := contender{l, "the client"}, t.contender("the rival")
@@ -125,7 +127,19 @@ func errorsAreNotAnswers(t *trial) {
 				}
 			}
 		}
+		last := finished.Add(1) == workers
+		if last && !t.failed() {
+			t.missingRoute(client, net)
+		}
 	})
+}
+
+// badGateway is faultnet.BadGateway, and notes the protocol.
+func (t *trial) badGateway(reply []byte) []byte {
+	if faultnet.IsHTTP(reply) {
+		t.speaksHTTP.Store(true)
+	}
+	return faultnet.BadGateway(reply)
 }
 
 // interrupt runs c and cuts it short at request n. It reports whether the call got that far.
@@ -154,7 +168,7 @@ func (e *execution) interrupt(c interruptedCall, n int, how interruption) (pause
 			e.net.DamageReplies(faultnet.Truncate)
 		case gatewayError:
 			e.deliver()
-			e.net.DamageReplies(faultnet.BadGateway)
+			e.net.DamageReplies(e.t.badGateway)
 		}
 	}
 	e.net.Heal()

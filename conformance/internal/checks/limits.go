@@ -10,19 +10,40 @@ import (
 	"github.com/locker/locker"
 )
 
-// longTTL is a TTL that outlasts a check. A key with such a lease cannot become free by expiry.
-// Checks use suite.long, which is less if the backend refuses it.
+// longTTL is the least TTL of a lease that must outlast a check, so that its key cannot become free by
+// expiry. Checks use suite.long.
 const longTTL = time.Minute
+
+// lifetime is for how long a lease with the suite's TTL can keep its key. Checks wait in multiples of it.
+func (s *suite) lifetime() time.Duration { return s.TTL + s.caps.Expiry }
+
+// outlasting returns a TTL that outlasts a check.
+func (s *suite) outlasting() time.Duration {
+	const lifetimes = 8
+	return max(longTTL, (lifetimes * s.lifetime()).Round(time.Second))
+}
 
 // allowed returns d, or the backend's longest TTL if that is less.
 func (s *suite) allowed(d time.Duration) time.Duration { return min(d, s.longest) }
+
+// excuseShortLeases turns a failure into a skip if a check may have outlasted its long leases, because the
+// backend accepts no TTL that covers a few expiries.
+func (s *suite) excuseShortLeases(r Result) Result {
+	tooShort := s.long < 3*s.lifetime()
+	if tooShort && r.timing && r.Took > s.long {
+		r.Outcome, r.Class, r.timing = Skipped, 0, false
+		r.Seen += fmt.Sprintf("not exercised: the check took longer than the backend's longest TTL of %v; "+
+			"lower Harness.TTL or Capabilities.Expiry\n", s.long)
+	}
+	return r
+}
 
 // measure sets the longest TTL and the round trip.
 func (s *suite) measure(ctx context.Context, l locker.Locker) error {
 	if err := s.findLongest(ctx, l); err != nil {
 		return err
 	}
-	s.long = s.allowed(longTTL)
+	s.long = s.allowed(s.outlasting())
 	for range 4 {
 		if _, err := s.sample(ctx, l, s.long); err != nil {
 			return err
@@ -34,7 +55,7 @@ func (s *suite) measure(ctx context.Context, l locker.Locker) error {
 // findLongest asks for the longest TTL that a check needs. If the backend refuses it, findLongest
 // searches for the backend's limit, to the second.
 func (s *suite) findLongest(ctx context.Context, l locker.Locker) error {
-	wanted := min(max(longTTL, 20*s.TTL, 3*s.TTL+3*s.Cluster.Election), locker.MaxTTL)
+	wanted := min(max(s.outlasting(), 20*s.TTL, 3*s.TTL+3*s.Cluster.Election), locker.MaxTTL)
 	refused, err := s.sample(ctx, l, wanted)
 	if !refused {
 		s.longest = wanted

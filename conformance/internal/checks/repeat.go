@@ -40,7 +40,7 @@ func (s *suite) run(ctx context.Context, r check) Result {
 	onlyLate := true // in every attempt so far
 	for try := 1; ; try++ {
 		stop := s.watchMachine()
-		result := s.softened(r, s.once(ctx, r))
+		result := s.excuseShortLeases(s.softened(r, s.once(ctx, r)))
 		excuse := s.excuse(result, stop())
 		result.Seen, result.Retries = before+result.Seen+excuse, try-1
 		r.earlier = r.earlier.atLeast(result.effort)

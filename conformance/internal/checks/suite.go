@@ -192,7 +192,7 @@ type suite struct {
 	choosesWidth bool // the harness has not set AtOnce
 
 	longest time.Duration // the longest TTL that the backend is known to accept
-	long    time.Duration // longTTL, or longest if that is less
+	long    time.Duration // outlasting, or longest if that is less
 
 	conns    connLimit
 	reported sync.Map // for each common problem, the name of the check that described it
@@ -240,7 +240,7 @@ func newSuite(ctx context.Context, h Harness) (_ *suite, err error) {
 
 // watchdog is how long a check may run before it counts as hung.
 func (s *suite) watchdog() time.Duration {
-	return 15*s.TTL + 200*s.slack
+	return 15*s.lifetime() + 200*s.slack
 }
 
 // runChecks runs the checks and reports each result, one at a time.
@@ -294,11 +294,11 @@ func (s *suite) runTrial(ctx context.Context, t *trial) Result {
 	}()
 	limit := t.timeLimit()
 	if !t.wait(done, limit) {
-		t.Errorf(Liveness, "watchdog: still running after %v\n%s", limit, goroutinesOf(t.id))
+		t.hung(fmt.Sprint("still running after ", limit))
 		t.heal()
 		cancel(errWatchdog)
 		if !t.wait(done, 100*s.slack) {
-			t.Errorf(Liveness, "watchdog: abandoned the check, which ignored cancellation\n%s", goroutinesOf(t.id))
+			t.hung("abandoned the check, which ignored cancellation")
 			return t.result()
 		}
 	}

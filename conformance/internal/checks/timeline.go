@@ -70,6 +70,23 @@ func (j *journal) timeline(began time.Time, class Class, message string) string 
 	return b.String()
 }
 
+// oldestPending describes the call that has gone longest without returning, as the end of a sentence.
+// It returns "" if there is none.
+func (j *journal) oldestPending() (text string) {
+	j.mu.Lock()
+	defer j.mu.Unlock()
+	var longest time.Duration
+	for key, k := range j.keys {
+		for e := range k.pending {
+			if age := time.Since(e.called); age > longest {
+				longest = age
+				text = fmt.Sprintf("; %s of %q has not returned for %v", e.what, key, age.Round(time.Millisecond))
+			}
+		}
+	}
+	return text
+}
+
 // entries merges the calls on a key with the faults of the clients that made them. If the key has
 // proof of a violation of the given class, the entries end there.
 func (j *journal) entries(k *keyRecord, class Class) []entry {

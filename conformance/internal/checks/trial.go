@@ -54,7 +54,8 @@ type trial struct {
 	journal journal
 	batched bool // open returns Lockers that send each Extend as a batch
 
-	explained atomic.Bool // explainOverlap has found the cause
+	explained  atomic.Bool // explainOverlap has found the cause
+	speaksHTTP atomic.Bool // a reply that was replaced by a proxy's error was plain HTTP/1
 
 	mu       sync.Mutex
 	findings findings
@@ -262,17 +263,26 @@ func withFirstTTL(i int) func(*locker.Request) {
 
 // acquire acquires a key that must be free, or ends the check.
 func (t *trial) acquire(l locker.Locker, key string, change ...func(*locker.Request)) locker.Lease {
+	lease, err := t.acquireFree(l, key, change...)
+	if err != nil {
+		t.Fatalf(Liveness, "acquiring the free key %q: %v", key, err)
+	}
+	return lease
+}
+
+// acquireFree is acquire for a caller that reports the error itself.
+func (t *trial) acquireFree(l locker.Locker, key string, change ...func(*locker.Request)) (locker.Lease, error) {
 	req := t.request(key, append(change, noWait)...)
 	began := time.Now()
 	lease, err := l.Acquire(t.ctx, req)
 	if err != nil {
-		t.Fatalf(Liveness, "acquiring the free key %q: %v", key, err)
+		return lease, err
 	}
 	t.mu.Lock()
 	t.slowest = max(t.slowest, time.Since(began))
 	t.mu.Unlock()
 	t.verifyLease(req, lease)
-	return lease
+	return lease, nil
 }
 
 // verifyLease verifies that a lease matches its request, and has a valid token and Start.

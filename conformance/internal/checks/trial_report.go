@@ -30,6 +30,8 @@ type findings struct {
 	printed  []string // the formats of the failures in seen
 	omitted  int
 	timeline string // of the worst failure
+	stacks   string // of a check that has hung; they are long, so they come last
+	warning  string // see warnf
 }
 
 // Errorf records a failed assertion. The check continues.
@@ -100,6 +102,23 @@ func (t *trial) Skipf(format string, args ...any) {
 // Logf adds a line to the result.
 func (t *trial) Logf(format string, args ...any) { t.record(Passed, format, args...) }
 
+// warnf reports something that a correct backend can do too. The check still passes.
+func (t *trial) warnf(format string, args ...any) {
+	t.Logf(format, args...)
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	t.findings.warning = fmt.Sprintf(format, args...)
+}
+
+// hung fails a check that does not end. It names the call that has waited longest, and saves the stacks.
+func (t *trial) hung(how string) {
+	stacks := goroutinesOf(t.id)
+	t.fail(Liveness, how, "watchdog: "+how+t.journal.oldestPending(), true)
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	t.findings.stacks = stacks + "\n"
+}
+
 // explainf puts the cause of the failures at the top of the result.
 func (t *trial) explainf(format string, args ...any) {
 	t.mu.Lock()
@@ -137,10 +156,14 @@ func (t *trial) result() Result {
 	if f.omitted > 0 {
 		seen += fmt.Sprintf("(and %d more)\n", f.omitted)
 	}
+	var warning string
+	if f.outcome == Passed {
+		warning = f.warning
+	}
 	return Result{
 		Name: t.check.name, Clause: t.check.clause, Source: source(t.check),
 		Outcome: f.outcome, Class: f.class, Needs: strings.Join(f.needs, ", "),
-		Seen: seen + f.timeline, Took: time.Since(t.began), Watched: f.watched,
+		Seen: seen + f.timeline + f.stacks, Warning: warning, Took: time.Since(t.began), Watched: f.watched,
 		firstFailure: f.source + f.first, firstMessage: f.first, timing: f.timing,
 		effort: effort{took: time.Since(t.began), aged: f.aged, rounds: t.rounds.Load()},
 	}

@@ -33,7 +33,7 @@ func (s *suite) widthFor(deadline time.Time) width {
 // expectedDuration estimates a whole run with a full harness. It errs on the long side, because a timeout
 // loses every result, and a wider run only risks late replies.
 func (s *suite) expectedDuration() time.Duration {
-	lease := s.TTL + s.caps.Expiry
+	lease := s.lifetime()
 	concurrent := 130*lease + 90*time.Second
 	oneByOne := 15*lease + time.Minute // the minute is mostly for restarts
 	if s.Cluster.complete() {

@@ -38,48 +38,51 @@ func (p lookPlaces) of(ctx context.Context) chan struct{} {
 
 func (p lookPlaces) taken() int { return len(p.timed) + len(p.untimed) }
 
-// errLookIsDue comes with a place, which look frees.
-var errLookIsDue = errors.New("a look is due")
-
-// reserveWaiter is pool.ReserveWaiter, but leaves the queue with errLookIsDue once a look is due and has a place.
-func (b *Backend) reserveWaiter(ctx context.Context, r *request) (_ *pool.Reservation, queued int, _ error) {
-	places := b.looks.of(ctx)
-	queuing, leave := context.WithCancel(ctx)
-	placed := make(chan bool, 1)
-	timer := time.AfterFunc(pace.Between(lookInterval, lookInterval*5/4), func() {
-		select {
-		case places <- struct{}{}:
-			placed <- true
-			leave()
-		case <-queuing.Done():
-			placed <- false
+// lookWhileQueued looks for r about once a second, until queuing ends. The request keeps its place in the
+// queue meanwhile, because a writer needs a session to hold off readers.
+//
+// If a look has another result than ErrHeld, it calls leave, which must end queuing. So does finish, which
+// waits for the last look and returns its result, or ErrHeld if there was none.
+func (b *Backend) lookWhileQueued(ctx, queuing context.Context, leave func(), r *request) (finish func() error) {
+	pause := func() time.Duration { return pace.Between(lookInterval, lookInterval*5/4) }
+	result := make(chan error, 1)
+	first := time.AfterFunc(pause(), func() {
+		defer leave()
+		err := b.look(ctx, queuing, r)
+		for errors.Is(err, locker.ErrHeld) && pace.Sleep(queuing, pause()) {
+			err = b.look(ctx, queuing, r)
 		}
+		result <- err
 	})
-	reservation, queued, err := b.pool.ReserveWaiter(queuing, r.need())
-	leave()
-	hasPlace := !timer.Stop() && <-placed
-	if hasPlace && errors.Is(err, context.Canceled) {
-		return nil, 0, errLookIsDue
+	return func() error {
+		leave()
+		if first.Stop() {
+			return locker.ErrHeld
+		}
+		return <-result
 	}
-	if hasPlace {
-		<-places
-	}
-	return reservation, queued, err
 }
 
-// look tries the key after errLookIsDue. A lack of connections or of room does not end the wait.
-func (b *Backend) look(ctx context.Context, r *request) error {
-	defer func() { <-b.looks.of(ctx) }()
+// look tries the key once it has a place, unless queuing ends first. A lack of connections or of room
+// does not end the wait, so it then returns ErrHeld too.
+func (b *Backend) look(ctx, queuing context.Context, r *request) error {
+	places := b.looks.of(ctx)
+	select {
+	case places <- struct{}{}:
+		defer func() { <-places }()
+	case <-queuing.Done():
+		return locker.ErrHeld
+	}
 	if !b.hasRoomToLook() {
-		return r.held()
+		return locker.ErrHeld
 	}
 	began := time.Now()
 	err := b.try(ctx, r, false)
 	if _, dialed := errors.AsType[pool.DialError](err); dialed && pgerr.Code(err) != "" { // the login was refused
-		err = r.held()
+		err = locker.ErrHeld
 	}
 	if errors.Is(err, locker.ErrHeld) {
-		pace.Sleep(ctx, minLookTime-time.Since(began))
+		pace.Sleep(queuing, minLookTime-time.Since(began))
 	}
 	return err
 }

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"time"
 
+	"github.com/locker/locker"
 	"github.com/locker/locker/internal/backend/pgerr"
 	"github.com/locker/locker/internal/pace"
 	"github.com/locker/locker/pgbackend/internal/pool"
@@ -35,9 +36,14 @@ func (b *Backend) wait(ctx context.Context, r *request) error {
 	}
 	untilLastLook, cancel := beforeLastLook(ctx)
 	defer cancel()
-	reservation, queued, err := b.reserveWaiter(untilLastLook, r)
-	if errors.Is(err, errLookIsDue) {
-		return b.look(ctx, r)
+	queuing, leave := context.WithCancel(untilLastLook)
+	finishLooking := b.lookWhileQueued(ctx, queuing, leave, r)
+	reservation, queued, err := b.pool.ReserveWaiter(queuing, r.need())
+	if lookErr := finishLooking(); !errors.Is(lookErr, locker.ErrHeld) { // a look has got the key, or has failed
+		if err == nil {
+			reservation.Free()
+		}
+		return lookErr
 	}
 	serverFull := pgerr.Code(err) == wire.TooManyConnections
 	if serverFull {

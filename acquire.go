@@ -165,7 +165,7 @@ func (c *Client) attempt(ctx, wait context.Context, name string, slot int, s *se
 	err = markOutage(err)
 	c.outage.record(err)
 	c.downtime.record(sent, err)
-	c.queue.shareRefusal(key, err)
+	c.queue.shareRefusal(key, sent, err)
 
 	// The next request does not wait for the withdrawal, which is slow during an outage.
 	if admitted {

@@ -20,6 +20,9 @@ import (
 type queue struct {
 	mu    sync.Mutex
 	lines map[string]*line // only keys that are requested or held
+
+	dueLooks []dueLook // oldest first
+	lookers  int       // goroutines that are running sendLooks
 }
 
 // maxAdmittedReaders is the most readers of one key that wait at the server.
@@ -37,7 +40,7 @@ type line struct {
 	writers int                // how many of the others are exclusive
 
 	seen    sighting // the latest
-	looking bool     // the key is being inspected for the waiters
+	looking bool     // a look is due or in flight
 }
 
 // waiter is one goroutine that waits in a line.
@@ -173,7 +176,7 @@ func (q *queue) hold(lock *Lock) {
 	defer q.mu.Unlock()
 	l := q.lines[lock.Key()]
 	if l.waiting.Len() > 0 {
-		l.seen = sightingOf(lock)
+		l.note(sightingOf(lock))
 	}
 	staysAdmitted := !lock.Shared() && lock.isRenewed()
 	if staysAdmitted {

@@ -23,7 +23,7 @@ type sighting struct {
 	held        error     // a *HeldError
 	at          time.Time // zero if there is no sighting
 	own         bool      // the holder was a lock of this Client
-	onlyReaders bool      // so another reader was not excluded
+	onlyReaders bool      // perhaps, so another reader may not have been excluded
 }
 
 // sightingOf returns the evidence that a valid lock of this Client gives.
@@ -38,52 +38,19 @@ func (c *Client) scheduleLook(ctx context.Context, key string, w *waiter) (stop 
 	left := w.deadline.Sub(now)
 	untilLook := left - min(left/2, maxLookLead)
 	w.trustsFrom = now.Add(max(0, untilLook-maxSightingAge))
-	return time.AfterFunc(untilLook, func() {
-		if c.queue.beginLook(w) {
-			c.queue.endLook(w, c.look(ctx, key))
-		}
-	}).Stop
+	return time.AfterFunc(untilLook, func() { c.look(ctx, key, w) }).Stop
 }
 
-// look returns a sighting if the key is held. It outlasts ctx, because other callers rely on it.
-func (c *Client) look(ctx context.Context, key string) sighting {
-	if holder := c.queue.holderOf(key, anyLock); holder != nil {
-		if holder.renewalsFail() {
-			return sighting{}
-		}
-		return sightingOf(holder)
-	}
-	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), inspectTimeout)
-	defer cancel()
-	h, err := c.inspectServer(ctx, key)
-	if err != nil || h.Token == 0 {
-		return sighting{}
-	}
-	return sighting{held: &HeldError{Key: key, Holder: h.Holder}, at: time.Now(), onlyReaders: h.Readers > 0 && h.Waiters <= 0}
-}
-
-// beginLook reports whether w needs a look, and none is running. If so, the caller must call endLook.
-func (q *queue) beginLook(w *waiter) bool {
-	q.mu.Lock()
-	defer q.mu.Unlock()
-	if w.line.looking || w.evidence() != nil {
-		return false
-	}
-	w.line.looking = true
-	return true
-}
-
-func (q *queue) endLook(w *waiter, seen sighting) {
-	q.mu.Lock()
-	defer q.mu.Unlock()
-	w.line.looking = false
-	if seen.held != nil {
-		w.line.seen = seen
+// note records a sighting, unless the line has a later one. The caller holds queue.mu.
+func (l *line) note(seen sighting) {
+	if seen.held != nil && !seen.at.Before(l.seen.at) {
+		l.seen = seen
 	}
 }
 
-// shareRefusal passes the result of a request on to the other callers of its key, if it was ErrHeld.
-func (q *queue) shareRefusal(key string, err error) {
+// shareRefusal passes the result of a request on to the other callers of its key, if it was ErrHeld. It
+// counts from when the request was sent, because the server may have been silent since its first reply.
+func (q *queue) shareRefusal(key string, sent time.Time, err error) {
 	if !errors.Is(err, ErrHeld) {
 		return
 	}
@@ -94,7 +61,7 @@ func (q *queue) shareRefusal(key string, err error) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	if l, ok := q.lines[key]; ok {
-		l.seen = sighting{held: held, at: time.Now()}
+		l.note(sighting{held: held, at: sent})
 	}
 }
 

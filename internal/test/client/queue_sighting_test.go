@@ -40,6 +40,17 @@ func (r *remote) Inspect(ctx context.Context, key string) (locker.Holding, error
 	return r.next.(locker.Inspector).Inspect(ctx, key)
 }
 
+func (r *remote) InspectsFor(i locker.Inspector) bool { return i == r }
+
+func (r *remote) InspectTokens(ctx context.Context, keys []string) (tokens []uint64, err error) {
+	_, err = r.Inspect(ctx, keys[0]) // one request
+	for _, key := range keys {
+		holding, _ := r.next.(locker.Inspector).Inspect(ctx, key)
+		tokens = append(tokens, holding.Token)
+	}
+	return tokens, err
+}
+
 // countHeld starts n calls that must time out, and returns how many of them match ErrHeld.
 func countHeld(t *testing.T, c *locker.Client, n int, apart time.Duration, opts ...locker.Option) int {
 	t.Helper()
@@ -100,6 +111,36 @@ func TestQueuedWaitsNeedEvidence(t *testing.T) {
 		equal(t, "held while the server replies", countHeld(t, c, 20, 0, wait), 20)
 		r.delay.Store(int64(time.Hour))
 		equal(t, "held while it is silent", countHeld(t, c, 20, 0, wait), 0)
+	})
+}
+
+func TestOldRefusalIsNoEvidence(t *testing.T) {
+	bubble(t, func(t *testing.T) {
+		r, c := newRemote(t, time.Millisecond)
+		acquire(t, newClient(t, r.store.Locker()))
+		go func() { _, _ = c.Acquire(t.Context(), "k", locker.WithWait(time.Second)) }()
+		time.Sleep(700 * time.Millisecond)
+		r.delay.Store(int64(time.Hour))
+		equal(t, "held", countHeld(t, c, 20, 0, locker.WithWait(500*time.Millisecond)), 0)
+	})
+}
+
+func TestManyKeysShareALook(t *testing.T) {
+	bubble(t, func(t *testing.T) {
+		r, c := newRemote(t, 80*time.Millisecond)
+		var calls sync.WaitGroup
+		for _, held := range acquireMany(t, newClient(t, r.store.Locker()), 500) {
+			for range 2 {
+				calls.Go(func() {
+					_, err := c.Acquire(t.Context(), held.Key(), locker.WithWait(5*time.Second))
+					matches(t, err, locker.ErrHeld)
+				})
+			}
+		}
+		calls.Wait()
+		if looks := len(r.seen("inspect")); looks > 12 {
+			t.Errorf("500 keys took %d inspections, want at most 12", looks)
+		}
 	})
 }
 

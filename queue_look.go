@@ -1,0 +1,115 @@
+package locker
+
+import (
+	"context"
+	"time"
+
+	"github.com/locker/locker/internal/pace"
+)
+
+// A look is an inspection for the waiters of a line. It only improves their errors, and can be costly: on
+// PostgreSQL it reads the whole lock table. So a Client sends few, and the keys that wait meanwhile share one.
+const (
+	maxLookers = 4
+	lookPause  = 100 * time.Millisecond // after each request of a looker
+)
+
+// dueLook is a look that has not been sent.
+type dueLook struct {
+	values context.Context // of the waiter that asked first; the look outlasts it
+	key    string
+	line   *line
+}
+
+// look gets a sighting for w, unless there is one or a look is under way.
+func (c *Client) look(ctx context.Context, key string, w *waiter) {
+	q := &c.queue
+	holder := q.holderOf(key, anyLock)
+	if holder != nil && holder.renewalsFail() {
+		return
+	}
+	if c.begin(&c.work) != nil {
+		return
+	}
+	defer c.work.Done()
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	switch {
+	case holder != nil:
+		w.line.note(sightingOf(holder))
+	case !w.line.looking && w.evidence() == nil:
+		w.line.looking = true
+		q.dueLooks = append(q.dueLooks, dueLook{values: ctx, key: key, line: w.line})
+		if q.lookers < maxLookers {
+			q.lookers++
+			c.work.Go(c.sendLooks)
+		}
+	}
+}
+
+// sendLooks sends the looks that are due, until there is none.
+func (c *Client) sendLooks() {
+	limit := 1
+	if c.inspectsInBatches() {
+		limit = MaxPermits
+	}
+	for looks := c.queue.takeLooks(limit); len(looks) > 0; looks = c.queue.takeLooks(limit) {
+		c.queue.finishLooks(looks, c.sight(looks))
+		pace.Sleep(c.ctx, lookPause)
+	}
+}
+
+// takeLooks returns up to limit looks whose keys are still wanted. If there is none, the looker must stop.
+func (q *queue) takeLooks(limit int) (looks []dueLook) {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	for len(q.dueLooks) > 0 && len(looks) < limit {
+		if next := q.dueLooks[0]; q.lines[next.key] == next.line {
+			looks = append(looks, next)
+		}
+		q.dueLooks = q.dueLooks[1:]
+	}
+	if len(looks) == 0 {
+		q.dueLooks = nil // its array still has the waiters' contexts
+		q.lookers--
+	}
+	return looks
+}
+
+func (q *queue) finishLooks(looks []dueLook, seen []sighting) {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	for i, look := range looks {
+		look.line.looking = false
+		look.line.note(seen[i])
+	}
+}
+
+// sight sends one request. It returns a sighting for each look, which is zero unless its key was held.
+func (c *Client) sight(looks []dueLook) []sighting {
+	call := within(context.WithoutCancel(looks[0].values), c.ctx, inspectTimeout)
+	defer call.end()
+	seen := make([]sighting, len(looks))
+	if len(looks) == 1 {
+		if h, err := c.inspectServer(call, looks[0].key); err == nil && h.Token != 0 {
+			held := &HeldError{Key: looks[0].key, Holder: h.Holder}
+			seen[0] = sighting{held: held, at: time.Now(), onlyReaders: h.Readers > 0 && h.Waiters <= 0}
+		}
+		return seen
+	}
+	keys := make([]string, len(looks))
+	for i, look := range looks {
+		keys[i] = look.key
+	}
+	batches, _ := As[BatchInspector](c.locker)
+	tokens, err := batches.InspectTokens(call, keys)
+	if err != nil || len(tokens) != len(keys) {
+		return seen
+	}
+	for i, token := range tokens {
+		if token != 0 {
+			seen[i] = sighting{held: &HeldError{Key: keys[i]}, at: time.Now(), onlyReaders: true}
+		}
+	}
+	return seen
+}

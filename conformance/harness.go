@@ -22,8 +22,8 @@ type Harness struct {
 	// backend's longest. A limit below a minute must be at least 15 s and five times TTL.
 	//
 	// On two cores, a run takes about a minute plus 30 times TTL, or half as long with an AtOnce of 16.
-	// Slow restarts, a Cluster and Capabilities.Expiry add to that. With a TTL above 10 s, raise go test's
-	// -timeout from its ten minutes, for example to 30m.
+	// Slow restarts, a Cluster and Capabilities.Expiry add to that. If TTL and Expiry together exceed 10 s,
+	// raise go test's -timeout from its ten minutes, for example to 30m.
 	TTL time.Duration
 	// AtOnce is the number of checks that run concurrently. The default is three times GOMAXPROCS, and
 	// at most 16. A lower value takes longer, but puts less load on the server and needs fewer

@@ -65,7 +65,8 @@ type Result struct {
 	Needs   string // unset Harness fields that all or part of the check needs, separated by commas
 	Retries int    // how often the check was repeated because the machine stalled or its clock was set
 	// Warning is the problem that a check named load-*, routine-* or release-after-* found, unless
-	// the Harness is strict about it. The Outcome is then Passed, and Seen has the details.
+	// the Harness is strict about it. The Outcome is then Passed, and Seen has the details. The check
+	// errors-are-not-answers can warn too, of a proxy's 404 that was taken for a missing lock.
 	Warning string
 	// Watched is the greatest age at which the check saw a lease still held. Only long-leases sets it.
 	Watched time.Duration

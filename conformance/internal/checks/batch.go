@@ -117,7 +117,7 @@ func extendBatch(t *trial) {
 	// By the batch, this one has about one TTL left. So it ends early if it gets the first lease's TTL, even
 	// on a server that keeps the later expiry.
 	longer := t.acquire(l, t.key("longer"), ttl(t.allowed(t.freed()+t.TTL)))
-	t.pass(time.Until(expired.Start.Add(t.freed() - t.TTL/4)))
+	t.pass(time.Until(longer.Start.Add(t.freed() - t.TTL/4)))
 	short := []locker.Lease{t.acquire(l, t.key("short")), t.acquire(l, t.key("short too"))}
 	t.pass(t.TTL / 4)
 
@@ -134,13 +134,13 @@ func extendBatch(t *trial) {
 	}
 	t.mustBeFree(other, expired.Key)
 	t.mustBeFree(other, released.Key)
+	t.undisturbed(other, successor)
 	timed := []locker.Lease{short[0], short[1], longer}
 	t.parallel(len(timed), func(i int) {
 		if lease, ok := renewed[timed[i].ID]; ok {
 			t.hasItsOwnTTL(l, other, lease)
 		}
 	})
-	t.undisturbed(other, successor)
 	// A result must not have another's State. Of two neighbors, at most one was the first of its batch.
 	held, lastTwo := held[:len(held)-2], held[len(held)-2:]
 	for _, lease := range lastTwo {

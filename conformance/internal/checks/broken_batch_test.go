@@ -143,6 +143,21 @@ func TestPlantedBatchBugsAreCaught(t *testing.T) {
 	}
 }
 
+func TestSharedTTLIsCaughtOnADistantServer(t *testing.T) {
+	t.Setenv("CI", "")
+	faketime.Test(t, func(t *testing.T) {
+		h := faultyLocker{}.harness(t)
+		open := h.Open
+		h.TTL = 2 * time.Second
+		h.Open = func(ctx context.Context, net *Network) (locker.Locker, error) {
+			net.Delay(0, 30*time.Millisecond)
+			l, err := open(ctx, net)
+			return &batcher{Locker: l, bug: batchSharesTTLButKeepsLater}, err
+		}
+		saw(t, runNamed(t, h, "extend-batch"), Failed, "get its own TTL")
+	})
+}
+
 // sharesState keeps each lease in its own State, and gives all results of a batch that of the first.
 type sharesState struct{ *batcher }
 

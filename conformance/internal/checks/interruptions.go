@@ -17,7 +17,7 @@ var interruptionChecks = []check{{
 	name: "errors-are-not-answers",
 	clause: "If a connection is reset or the context is canceled during any request of a call, the call " +
 		"returns an error or the true result. A damaged reply to an Acquire of a held key is not a grant. " +
-		"A proxy's error is neither a free key nor a lost lock. " +
+		"A proxy's error does not make Inspect or List report a free key, or Extend a lost lock. " +
 		"A plain ErrHeld, a Refuser's ErrRefused and a withdrawal each leave nothing behind.",
 	long: true,
 	run:  errorsAreNotAnswers,
@@ -71,7 +71,7 @@ var interruptedCalls = []interruptedCall{
 		scenario: acquireHeld, acquires: true, damage: []interruption{truncatedReply, gatewayError},
 		verify: func(*execution, error) {}, // the ledger reports a grant
 	},
-	{scenario: extendOf(longLease), holds: true, verify: verifyExtend},
+	{scenario: extendOf(longLease), holds: true, damage: []interruption{gatewayError}, verify: verifyExtend},
 	{scenario: extendOf(renewedLease), holds: true, verify: verifyExtend},
 	{scenario: releaseOf(longLease), holds: true, verify: verifyRelease},
 	{scenario: releaseOf(renewedLease), holds: true, verify: verifyRelease},
@@ -127,9 +127,9 @@ func errorsAreNotAnswers(t *trial) {
 				}
 			}
 		}
-		last := finished.Add(1) == workers
+		last := finished.Add(1) == workers // by now, one of them has seen the protocol
 		if last && !t.failed() {
-			t.missingRoute(client, net)
+			t.missingRoute(client, rival, net)
 		}
 	})
 }

@@ -30,7 +30,8 @@ func (s *suite) allowed(d time.Duration) time.Duration { return min(d, s.longest
 // backend accepts no TTL that covers a few expiries.
 func (s *suite) excuseShortLeases(r Result) Result {
 	tooShort := s.long < 3*s.lifetime()
-	if tooShort && r.timing && r.Took > s.long {
+	mayHaveExpired := r.timing && !r.overstayed && r.Took > s.long
+	if tooShort && mayHaveExpired {
 		r.Outcome, r.Class, r.timing = Skipped, 0, false
 		r.Seen += fmt.Sprintf("not exercised: the check took longer than the backend's longest TTL of %v; "+
 			"lower Harness.TTL or Capabilities.Expiry\n", s.long)

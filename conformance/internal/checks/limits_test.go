@@ -86,6 +86,23 @@ func TestLongLeasesFailNoCheck(t *testing.T) {
 	}
 }
 
+func TestShortLeasesExcuseNoStuckKey(t *testing.T) {
+	onFakeClock(t, func(t *testing.T) {
+		l := lingering{ttl: 2 * time.Second, expiry: time.Minute, longest: time.Minute}
+		for lingers, want := range map[time.Duration]Outcome{0: Skipped, 70 * time.Second: Failed} {
+			l.lingers = lingers
+			result := newTestSuite(t, l.harness(t)).run(t.Context(), check{run: func(t *trial) {
+				holder, _ := t.open()
+				long, short := t.acquire(holder, "long", ttl(t.long)), t.acquire(holder, "short")
+				t.pass(t.freed())
+				t.expires(holder, short)
+				t.mustBeHeld(holder, long.Key)
+			}})
+			saw(t, result, want)
+		}
+	})
+}
+
 func TestUndeclaredMinTTLIsNamed(t *testing.T) {
 	onFakeClock(t, func(t *testing.T) {
 		h := faultyLocker{server: always(func(f *faulty) {

@@ -8,30 +8,33 @@ import (
 	"github.com/locker/locker/conformance/internal/faultnet"
 )
 
-// missingRoute answers each request of a holder's calls in turn with a proxy's 404, and warns if that
-// counts as a lost lock. It cannot fail the backend, whose server may report a missing lock in the same
-// way. The client may have given up its session afterwards.
-func (t *trial) missingRoute(client contender, net *Network) {
+// missingRoute answers each request of a renewal or a lookup in turn with a proxy's 404, and warns if that
+// counts as a missing lock. It cannot fail the backend, whose server may report one in the same way. The
+// client may have given up its session afterwards.
+//
+// It leaves out Release, because the request does arrive, so that the lock would really be gone.
+func (t *trial) missingRoute(client, rival contender, net *Network) {
 	if !t.speaksHTTP.Load() || t.freesOnDisconnect() { // the proxy also closes the connection
 		return
 	}
-	calls := []scenario{extendOf(longLease), releaseOf(longLease)}
+	calls := []scenario{extendOf(longLease)}
 	if offersBatches(client.Locker) {
 		calls = append(calls, longLease.scenario("ExtendBatch", callExtendBatch))
 	}
+	calls = append(calls, readOf("Inspect", inspectFinds), readOf("List", listFinds))
 	for _, c := range calls {
 		for n := 1; n <= maxRequests; n++ {
 			e := &execution{
 				ledger: t.ledger(fmt.Sprintf("%s, with a proxy's 404 at request %d", c.name, n)),
-				plan:   experiment{scenario: c}, client: client, net: net,
+				plan:   experiment{scenario: c}, client: client, net: net, rival: rival,
 			}
 			answered, err := e.answerNotFound(n)
 			if !answered {
 				break
 			}
-			if errors.Is(err, locker.ErrLost) {
-				t.warnf("%s returned ErrLost for a proxy's 404 page; if the server's own reply for a missing lock "+
-					"differs from that, return ErrLost only for the server's", c.name)
+			if errors.Is(err, locker.ErrLost) || errors.Is(err, errNotFound) {
+				t.warnf("%s took a proxy's 404 page for a missing lock; if the server's own reply can be told from "+
+					"that page, trust only the server's", c.name)
 				return
 			}
 		}
@@ -41,7 +44,7 @@ func (t *trial) missingRoute(client contender, net *Network) {
 // answerNotFound runs the call, and reports whether it got a proxy's 404 for request n.
 func (e *execution) answerNotFound(n int) (answered bool, err error) {
 	e.req = e.request(e.t.long)
-	e.plan.scenario.prepare(e)
+	e.plan.prepare(e)
 	call := e.startHeld()
 	if e.advance(call, n) {
 		e.deliver()
@@ -53,7 +56,7 @@ func (e *execution) answerNotFound(n int) (answered bool, err error) {
 	}
 	e.net.Heal()
 	err = e.await(call)
-	e.forfeit(e.client)
-	e.discard(e.client, e.lease)
+	e.release(e.client)
+	e.release(e.rival)
 	return answered, err
 }

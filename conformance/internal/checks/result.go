@@ -36,6 +36,7 @@ type Result struct {
 	firstFailure string // with its source lines
 	firstMessage string
 	timing       bool // the check failed in a way that a stalled machine can cause
+	overstayed   bool // a key was not freed in time
 	effort       effort
 }
 

@@ -55,6 +55,7 @@ type trial struct {
 	batched bool // open returns Lockers that send each Extend as a batch
 
 	explained  atomic.Bool // explainOverlap has found the cause
+	overstayed atomic.Bool // a key was not freed in time
 	speaksHTTP atomic.Bool // a reply that was replaced by a proxy's error was plain HTTP/1
 
 	mu       sync.Mutex
@@ -358,6 +359,7 @@ func (t *trial) freeWithin(
 		granted = time.Now()
 		return !held
 	}) {
+		t.overstayed.Store(true)
 		t.Fatalf(Liveness, "%q is still held after %v; the limit is %v",
 			key, time.Since(since).Round(time.Millisecond), d)
 	}

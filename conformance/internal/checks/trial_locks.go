@@ -172,6 +172,7 @@ func (t *trial) takeOver(observer locker.Locker, lock *watched, then time.Time, 
 		case !errors.Is(err, locker.ErrHeld):
 			t.Fatalf(Liveness, "acquiring %q with NoWait: %v", lock.Key(), err)
 		case asked.After(then):
+			t.overstayed.Store(true)
 			t.Fatalf(Liveness, "%q is still held %v after it should have expired", lock.Key(), asked.Sub(then))
 		}
 		t.pass(max(t.TTL/200, min(t.TTL/10, time.Until(lock.Deadline())/2)))

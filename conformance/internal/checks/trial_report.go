@@ -164,7 +164,7 @@ func (t *trial) result() Result {
 		Name: t.check.name, Clause: t.check.clause, Source: source(t.check),
 		Outcome: f.outcome, Class: f.class, Needs: strings.Join(f.needs, ", "),
 		Seen: seen + f.timeline + f.stacks, Warning: warning, Took: time.Since(t.began), Watched: f.watched,
-		firstFailure: f.source + f.first, firstMessage: f.first, timing: f.timing,
+		firstFailure: f.source + f.first, firstMessage: f.first, timing: f.timing, overstayed: t.overstayed.Load(),
 		effort: effort{took: time.Since(t.began), aged: f.aged, rounds: t.rounds.Load()},
 	}
 }

@@ -24,10 +24,12 @@ func TestProxyErrorsAreNotAnswers(t *testing.T) {
 		{method: "none", want: checks.Passed},
 		{"Inspect", "502", checks.Failed, "Inspect of a held key returned no error"},
 		{"List", "502", checks.Failed, "List of a held key returned no error"},
-		{"Extend", "404", checks.Passed, "Extend of a held lease returned ErrLost for a proxy's 404"},
-		{"Release", "404", checks.Passed, "Release of a held lease returned ErrLost for a proxy's 404"},
+		{"Extend", "502", checks.Failed, "Extend of a held lease returned"},
+		{"Extend", "404", checks.Passed, "Extend of a held lease took a proxy's 404"},
+		{"Inspect", "404", checks.Passed, "Inspect of a held key took a proxy's 404"},
+		{"List", "404", checks.Passed, "List of a held key took a proxy's 404"},
 	} {
-		t.Run(test.method, func(t *testing.T) {
+		t.Run(test.method+test.status, func(t *testing.T) {
 			faketime.Test(t, func(t *testing.T) {
 				keys := new(sync.Map)
 				h := wrapped(t, "http", func(l locker.Locker) locker.Locker { return trustsProxy{l, keys, test.method, test.status} })
@@ -64,14 +66,6 @@ func (p trustsProxy) Extend(ctx context.Context, lease locker.Lease) (locker.Lea
 		err = locker.ErrLost
 	}
 	return lease, err
-}
-
-func (p trustsProxy) Release(ctx context.Context, lease locker.Lease) error {
-	err := p.Locker.Release(ctx, lease)
-	if p.trusts("Release", err) {
-		err = locker.ErrLost
-	}
-	return err
 }
 
 func (p trustsProxy) request(ctx context.Context) error {

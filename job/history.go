@@ -173,8 +173,9 @@ func (s *state) refuseFuture(period string, j Job, now time.Time) error {
 	case s.isRepair(period, j, now):
 		return fmt.Errorf("%w; correct the clock if it is wrong, and then force this run (Job.Force, or --force before --)", err)
 	}
-	return fmt.Errorf("%w; until that period, earlier ones run only if they are forced (Job.Force, or --force before --); "+
-		"to end that, force the current period too, which then counts as done (leave out At and Period, or --period)", err)
+	return fmt.Errorf("%w; correct the clock if it is wrong; until that period, earlier ones run only if they are forced "+
+		"(Job.Force, or --force before --); to end that, also force the current period (leave out At and Period, or --period), "+
+		"and if that is too early for the job, force it again when it is due", err)
 }
 
 // wrongClock returns an error that matches ErrFuture if a run of the newest period began well after now.
@@ -216,7 +217,7 @@ func (s *state) blockedSchedule(now time.Time) error {
 		return nil
 	}
 	return fmt.Errorf("%w: the period %s has been run, so earlier ones are refused; "+
-		"to undo that, force the next scheduled run (Job.Force, or --force before --)", ErrFuture, s.NewestPeriod)
+		"to undo that, start the job as its schedule does, and its error says which run to force (Job.Force, or --force before --)", ErrFuture, s.NewestPeriod)
 }
 
 // isRepair reports whether a forced run of period is the remedy for what checkClock objects to. Any

@@ -234,6 +234,7 @@ func TestErrFutureNamesARunThatRepairs(t *testing.T) {
 				if !c.ownRunRepairs {
 					s.do(forced(forDay(0, succeed)), nil)
 					time.Sleep(day)
+					s.do(forced(forDay(c.schedule, succeed)), nil) // the same period, now that it is due
 				}
 				time.Sleep(day)
 				s.do(forDay(c.schedule, succeed), nil)

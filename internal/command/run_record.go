@@ -102,7 +102,8 @@ func (j *job) announce(run *jobs.Run) {
 			}
 			current, _ := j.spec.PeriodAt(time.Now()) // parsePeriods has validated the job
 			report("running the period %s, which has not begun; the schedule is blocked until then, "+
-				"unless you repeat the command with --period %s --force, placed before --", run.Period, current)
+				"unless you repeat the command with --period %s --force, placed before --; "+
+				"but if the schedule names its own period, such as yesterday, start the job as it does, and follow the error", run.Period, current)
 		}
 		if spansPeriods(j.spec, j.periodTime) {
 			warn("--period %s covers several periods; running only %s", j.periodTime, run.Period)

@@ -37,8 +37,8 @@
 //
 // # Assumptions
 //
-// The backend assumes one primary, and that nothing else ends the session. After a crash, tokens assume
-// a clock that is not set back, and at most 62,500 grants a second.
+// The backend assumes one primary, and that only the backend or the TTL ends a session.
+// After a crash, tokens assume a clock that is not set back, and at most 62,500 grants a second.
 //
 // [safety.go] says why locks are safe under these assumptions.
 //

@@ -41,7 +41,7 @@ func Example_url() {
 // The locks share the application's client, with its credentials, hooks and connections.
 func Example_existingClient() {
 	redisClient := redis.NewClient(&redis.Options{Addr: exampleAddr()})
-	defer redisClient.Close()
+	defer redisClient.Close() // only after all work has returned
 
 	sendInvoice := func(_ context.Context, lock *locker.Lock) error {
 		fmt.Println("holding", lock.Key())

@@ -23,6 +23,9 @@ type TxBeginner interface {
 // lock, and limit its time with [locker.WithMaxHold]. The database needs [PostgresGuardTable] or
 // [MySQLGuardTable].
 //
+// On a frozen database, no context ends a call of lib/pq, and MySQL's driver needs a readTimeout to end a
+// commit or a rollback.
+//
 // A commit that returns an error may still take effect. The next holder's GuardedTx waits for its
 // outcome, so fn should read whether its work is already done.
 //

@@ -9,8 +9,10 @@ import (
 	"github.com/locker/locker/casbackend"
 )
 
-// settlePut finishes a write that a group may have made. A repeat expects the same version, so at most
-// one statement writes. casbackend could settle it too, but its budget for repeats is smaller than a group.
+// settlePut finishes a write that a group may have made. Each statement needs the version or the lease
+// that the other would replace, so at most one writes.
+//
+// casbackend could settle it too, but its budget for repeats is smaller than a group.
 func (s *store) settlePut(ctx context.Context, w write) (receipt, error) {
 	if s.groupsReads() { // a write for each member would crowd out other calls
 		if stored, err := s.Get(ctx, w.key); err == nil && stored.Version == w.version {
@@ -34,9 +36,9 @@ func (s *store) settlePut(ctx context.Context, w write) (receipt, error) {
 func (s *store) settleConflict(ctx context.Context, w write) (receipt, error) {
 	stored, err := s.Get(ctx, w.key)
 	hasLease := stored.ID == w.ID && int64(stored.Token) == w.leaseToken()
-	unexpired := stored.TTL > 0 && stored.Now.Sub(stored.Written) < stored.TTL
+	held := stored.TTL > 0 && stored.Now.Sub(stored.Written) < stored.TTL
 	switch {
-	case err != nil, stored.Version == w.old, hasLease && unexpired: // the group may still write
+	case err != nil, stored.Version == w.old, hasLease && held: // the group may still write
 	case stored.Version == w.version:
 		return s.confirm(ctx, w)
 	case w.isRelease() && !s.mayFollow(stored, w):

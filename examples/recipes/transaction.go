@@ -15,8 +15,8 @@ import (
 // would release the lock while the server is still committing. A commit can still come after the next
 // holder has read, if it outlasts the lock, its connection or its timeout.
 //
-// The timers cannot end a call of lib/pq on a frozen database. Nor can they end a commit of MySQL's driver,
-// so give that a readTimeout.
+// The timers cannot end a call of lib/pq on a frozen database. Nor can they end a commit or a rollback of
+// MySQL's driver, so give that a readTimeout.
 func Transact(ctx context.Context, client *locker.Client, db *sql.DB, key string, update func(context.Context, *sql.Tx) error) error {
 	return client.Do(ctx, key, func(ctx context.Context, _ *locker.Lock) error {
 		ctx, cancel := context.WithTimeout(ctx, 20*time.Second) // more than your slowest update

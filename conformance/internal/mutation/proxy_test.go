@@ -69,7 +69,7 @@ func (p trustsProxy) Extend(ctx context.Context, lease locker.Lease) (locker.Lea
 }
 
 func (p trustsProxy) request(ctx context.Context) error {
-	return p.Locker.Release(ctx, locker.Lease{Key: "unused", ID: rand.Text()})
+	return p.Release(ctx, locker.Lease{Key: "unused", ID: rand.Text()})
 }
 
 func (p trustsProxy) Inspect(ctx context.Context, key string) (locker.Holding, error) {

@@ -43,7 +43,7 @@ var deployments = []struct {
 	{"etcd", "etcd, three members", etcdCluster},
 	{"postgres", "PostgreSQL table", postgresDirect},
 	{"pgbouncer", "The same behind PgBouncer", postgresBehindPgBouncer},
-	{"hosts", "The same without PgBouncer", postgresWithStandby},
+	{"hosts", "PostgreSQL table, primary and standby", postgresWithStandby},
 }
 
 // TestEveryRowHasADeployment runs in CI, so that an edit of the page does not first fail at a release.

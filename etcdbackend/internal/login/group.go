@@ -18,11 +18,15 @@ import (
 	"github.com/locker/locker/internal/pace"
 )
 
-// timeout limits a login, which may have to wait for those of a whole fleet.
-const timeout = time.Minute
+const (
+	// timeout limits a login, which may have to wait for those of a whole fleet.
+	timeout = time.Minute
+	// usualLogin is about how long a login takes on an idle server.
+	usualLogin = 100 * time.Millisecond
+)
 
-// hedgeBackoff is how long a login may go without a reply before another is sent, in case it has
-// reached a frozen member. It is long, because the server may only be busy with other logins.
+// hedgeBackoff is how long a login may go without a reply before another is sent, although no member
+// seems frozen. It is long, because the server may only be busy with other logins.
 var hedgeBackoff = pace.Backoff{Min: 2 * time.Second, Max: 16 * time.Second}
 
 // A group lets concurrent callers share a login.
@@ -98,12 +102,24 @@ func (g *group) run(ctx context.Context) result {
 	}
 	var copies sync.WaitGroup
 	copies.Go(send)
-	for n := 0; pace.Sleep(ctx, hedgeBackoff.Delay(n)); n++ {
-		connected := g.client.ActiveConnection().GetState() == connectivity.Ready
-		if connected && len(g.client.Endpoints()) > 1 {
-			copies.Go(send)
-		}
-	}
+	g.hedge(ctx, func() { copies.Go(send) })
 	copies.Wait()
 	return first
+}
+
+// hedge calls sendCopy whenever another member may do better, until ctx ends.
+func (g *group) hedge(ctx context.Context, sendCopy func()) {
+	hedges, sent := 0, time.Now()
+	for pace.Sleep(ctx, usualLogin) {
+		connected := g.client.ActiveConnection().GetState() == connectivity.Ready
+		if !connected || len(g.client.Endpoints()) == 1 {
+			continue
+		}
+		overdue := time.Since(sent) >= hedgeBackoff.Delay(hedges)
+		if overdue || memberSeemsFrozen(ctx, g.client) {
+			sendCopy()
+			hedges++
+			sent = time.Now()
+		}
+	}
 }

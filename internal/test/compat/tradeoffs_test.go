@@ -80,9 +80,9 @@ type tradeoff struct {
 //     A fleet that kept its connections after a pause left none for the application.
 //   - If etcd accepts a connection but never answers the login, Open fails after 7 s to a minute, and not after
 //     dial_timeout as in 5c341d2. That server looks like one that is checking the passwords of a fleet.
-//   - If an etcd token is refused while a member is frozen, the login is repeated after 2, 6 and 14 s, and not every
-//     0.3 s as in 5c341d2. That can cost locks, above all with a short TTL.
-//     Earlier repeats kept a busy server from ever catching up.
+//   - If an etcd token is refused while one member is frozen and the others take over 0.2 s to reply, the login is
+//     repeated after 2, 6 and 14 s, and not every 0.3 s as in 5c341d2. That can cost locks. Such a cluster looks like
+//     one that is busy with logins, which earlier repeats kept from ever catching up.
 //   - The stream interceptors of the application's etcd client do not see keepalives if it has a password, unlike
 //     in 5c341d2. They can only be passed together with the one that logs in.
 //   - Timed waits that queue in a Client send up to 40 inspections a second, and advisory waiters without a session

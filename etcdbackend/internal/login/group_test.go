@@ -1,0 +1,101 @@
+package login
+
+import (
+	"context"
+	"fmt"
+	"net"
+	"sync/atomic"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+	clientv3 "go.etcd.io/etcd/client/v3"
+	"go.uber.org/zap"
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/test/bufconn"
+
+	"github.com/locker/locker/internal/pace"
+)
+
+// member refuses the token of each ping after a delay.
+type member struct {
+	pb.UnimplementedClusterServer
+	delay time.Duration
+}
+
+func (m member) MemberList(ctx context.Context, _ *pb.MemberListRequest) (*pb.MemberListResponse, error) {
+	pace.Sleep(ctx, m.delay)
+	return nil, rpctypes.ErrGRPCInvalidAuthToken
+}
+
+// dialMembers returns a client that is connected, in memory, to one member for each delay.
+func dialMembers(t *testing.T, delays []time.Duration) *clientv3.Client {
+	config := clientv3.Config{Logger: zap.NewNop()}
+	listeners := map[string]*bufconn.Listener{}
+	for i, delay := range delays {
+		server, listener := grpc.NewServer(), bufconn.Listen(1<<16)
+		pb.RegisterClusterServer(server, member{delay: delay})
+		go func() { _ = server.Serve(listener) }()
+		t.Cleanup(server.Stop)
+		endpoint := fmt.Sprint("127.0.0.1:", i+1)
+		listeners[endpoint] = listener
+		config.Endpoints = append(config.Endpoints, endpoint)
+	}
+	dial := func(ctx context.Context, endpoint string) (net.Conn, error) {
+		return listeners[endpoint].DialContext(ctx)
+	}
+	config.DialOptions = []grpc.DialOption{grpc.WithContextDialer(dial)}
+	client, err := clientv3.New(config)
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { _ = client.Close() })
+	client.ActiveConnection().Connect()
+	synctest.Wait()
+	return client
+}
+
+func TestLoginIsRepeatedEarlyOnlyPastAFrozenMember(t *testing.T) {
+	const (
+		prompt = 10 * time.Millisecond
+		busy   = 300 * time.Millisecond
+		silent = time.Hour
+		// Each login takes this long, which leaves time for five early copies, or one late one.
+		loginTime = 2750 * time.Millisecond
+	)
+	for _, test := range []struct {
+		name    string
+		members []time.Duration
+		logins  int32
+	}{
+		{"one of three is frozen", []time.Duration{prompt, silent, prompt}, 6},
+		{"one of two is frozen", []time.Duration{silent, prompt}, 6},
+		{"two of five are frozen", []time.Duration{silent, silent, prompt, prompt, prompt}, 6},
+		{"only logins are slow", []time.Duration{prompt, prompt, prompt}, 2},
+		{"one is busy", []time.Duration{prompt, busy, prompt}, 2},
+		{"one is frozen and one busy", []time.Duration{prompt, busy, silent}, 2},
+		{"all are paused", []time.Duration{silent, silent, silent}, 2},
+		{"there is no other", []time.Duration{silent}, 1},
+	} {
+		t.Run(test.name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				var logins atomic.Int32
+				g := &group{client: dialMembers(t, test.members), send: func(ctx context.Context) result {
+					logins.Add(1)
+					pace.Sleep(ctx, loginTime)
+					return result{err: ctx.Err()}
+				}}
+				began := time.Now()
+				err := g.run(t.Context()).err
+				if took := time.Since(began); err != nil || took != loginTime {
+					t.Errorf("got %v after %v, want the first reply after %v", err, took, loginTime)
+				}
+				if n := logins.Load(); n != test.logins {
+					t.Errorf("sent %d logins, want %d", n, test.logins)
+				}
+			})
+		})
+	}
+}

@@ -6,7 +6,6 @@ import (
 	"time"
 
 	"github.com/locker/locker"
-	"github.com/locker/locker/internal/backend/pgerr"
 	"github.com/locker/locker/internal/pace"
 	"github.com/locker/locker/pgbackend/internal/pool"
 )
@@ -63,8 +62,8 @@ func (b *Backend) lookWhileQueued(ctx, queuing context.Context, leave func(), r 
 	}
 }
 
-// look tries the key once it has a place, unless queuing ends first. A lack of connections or of room
-// does not end the wait, so it then returns ErrHeld too.
+// look tries the key once it has a place, unless queuing ends first. It returns ErrHeld if the wait
+// goes on. That includes an outage or a lack of room, which may be over when the request's turn comes.
 func (b *Backend) look(ctx, queuing context.Context, r *request) error {
 	places := b.looks.of(ctx)
 	select {
@@ -78,7 +77,9 @@ func (b *Backend) look(ctx, queuing context.Context, r *request) error {
 	}
 	began := time.Now()
 	err := b.try(ctx, r, false)
-	if _, dialed := errors.AsType[pool.DialError](err); dialed && pgerr.Code(err) != "" { // the login was refused
+	_, noSession := errors.AsType[pool.DialError](err)
+	inOutage := noSession || errors.Is(markOutage(err), locker.ErrUnavailable)
+	if inOutage && r.awaitUndo(ctx) { // until it is undone, the attempt may hold the key
 		err = locker.ErrHeld
 	}
 	if errors.Is(err, locker.ErrHeld) {

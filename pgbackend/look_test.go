@@ -3,13 +3,16 @@ package pgbackend_test
 import (
 	"bytes"
 	"context"
+	"net"
 	"regexp"
 	"strconv"
 	"sync"
 	"sync/atomic"
+	"syscall"
 	"testing"
 	"time"
 
+	"github.com/locker/locker"
 	"github.com/locker/locker/internal/servertest"
 )
 
@@ -72,4 +75,49 @@ func TestLookingWaiterKeepsItsPlace(t *testing.T) {
 		defer mu.Unlock()
 		return len(waitedFor) == standbys
 	})
+}
+
+// Only the waiters whose turn for a session comes during an outage may fail.
+func TestFailedLookDoesNotEndTheWait(t *testing.T) {
+	servertest.Long(t)
+	t.Parallel()
+	const standbys = 200
+	server := start(t)
+	var attempts atomic.Int32
+	var down atomic.Bool
+	holder, waiter := open(t, server.URL), tap(t, server.URL+"&waiters=1", func(_ *tapped, p []byte) ([]byte, error) {
+		if down.Load() {
+			return nil, &net.OpError{Op: "write", Err: syscall.ECONNRESET}
+		}
+		attempts.Add(int32(bytes.Count(p, []byte("EXECUTE locker_acquire"))))
+		return p, nil
+	})
+	var held []locker.Lease
+	for i := range standbys {
+		held = append(held, acquire(t, holder, try(strconv.Itoa(i))))
+	}
+	results := make(chan error, standbys)
+	for _, lease := range held {
+		go func() {
+			_, err := waiter.Acquire(t.Context(), request(lease.Key))
+			results <- err
+		}()
+	}
+	servertest.Eventually(t, "the standbys wait", func() bool { return attempts.Load() > 2*standbys })
+
+	down.Store(true)
+	time.Sleep(2 * time.Second) // each looks once, and about 20 get their turn
+	down.Store(false)
+	for _, lease := range held {
+		release(t, holder, lease)
+	}
+	failed := 0
+	for range standbys {
+		if servertest.Receive(t, results) != nil {
+			failed++
+		}
+	}
+	if failed > standbys/2 {
+		t.Errorf("%d of %d waits failed, want at most half", failed, standbys)
+	}
 }

@@ -15,6 +15,7 @@ import (
 // Client also uses it to look for a free permit. But a type that embeds a backend and changes its
 // keys inherits an Inspect that reads the wrong ones. So Client tries every slot before it refuses a
 // call, unless the Inspector has the method InspectsFor of [BatchInspector] and that returns true.
+// Only then does Client also inspect a key to learn why a queued wait is timing out.
 type Inspector interface {
 	// Inspect returns the holder of key. For a free key it returns a Holding with a zero Token and
 	// no error. A key that [Request.Validate] rejects SHOULD NOT reach the server: it is free.
@@ -22,8 +23,8 @@ type Inspector interface {
 }
 
 // BatchInspector is for backend authors. It is an optional interface for an [Inspector] that can
-// read many keys with one request. [Client] uses it to find a free permit. Without it, Client calls
-// Inspect for each slot.
+// read many keys with one request. [Client] uses it to find a free permit, and for queued waits.
+// Without it, Client calls Inspect for each key.
 type BatchInspector interface {
 	// InspectsFor reports whether the Inspect of i reads the keys that its Acquire locks, and whether
 	// InspectTokens can replace it. It MUST be false unless i is the receiver: a type that embeds the

@@ -7,11 +7,13 @@ import (
 	"github.com/locker/locker/internal/pace"
 )
 
-// A look is an inspection for the waiters of a line. It only improves their errors, and can be costly: on
-// PostgreSQL it reads the whole lock table. So a Client sends few, and the keys that wait meanwhile share one.
+// A look is an inspection for the waiters of a line. It only improves their errors, so a Client has few
+// in flight. If the backend has batches, their rate is limited too, and the keys that wait meanwhile share
+// one. On PostgreSQL, each reads the whole lock table.
 const (
 	maxLookers = 4
-	lookPause  = 100 * time.Millisecond // after each request of a looker
+	lookWindow = 2 * time.Millisecond   // before a looker's first batch, to collect a burst
+	lookPause  = 100 * time.Millisecond // after each batch
 )
 
 // dueLook is a look that has not been sent.
@@ -32,12 +34,13 @@ func (c *Client) look(ctx context.Context, key string, w *waiter) {
 		return
 	}
 	defer c.work.Done()
+	mayInspect := !c.doubtsInspector()
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	switch {
 	case holder != nil:
 		w.line.note(sightingOf(holder))
-	case !w.line.looking && w.evidence() == nil:
+	case mayInspect && !w.line.looking && w.evidence() == nil:
 		w.line.looking = true
 		q.dueLooks = append(q.dueLooks, dueLook{values: ctx, key: key, line: w.line})
 		if q.lookers < maxLookers {
@@ -49,13 +52,14 @@ func (c *Client) look(ctx context.Context, key string, w *waiter) {
 
 // sendLooks sends the looks that are due, until there is none.
 func (c *Client) sendLooks() {
-	limit := 1
+	limit, pause := 1, time.Duration(0)
 	if c.inspectsInBatches() {
-		limit = MaxPermits
+		limit, pause = MaxPermits, lookPause
+		pace.Sleep(c.ctx, lookWindow)
 	}
 	for looks := c.queue.takeLooks(limit); len(looks) > 0; looks = c.queue.takeLooks(limit) {
 		c.queue.finishLooks(looks, c.sight(looks))
-		pace.Sleep(c.ctx, lookPause)
+		pace.Sleep(c.ctx, pause)
 	}
 }
 

@@ -125,22 +125,68 @@ func TestOldRefusalIsNoEvidence(t *testing.T) {
 	})
 }
 
+// waitTwiceForEach makes two calls for each of n keys that are held elsewhere. All must match ErrHeld.
+func waitTwiceForEach(t *testing.T, c, holder *locker.Client, n int, wait time.Duration) {
+	t.Helper()
+	var calls sync.WaitGroup
+	for _, held := range acquireMany(t, holder, n) {
+		for range 2 {
+			calls.Go(func() {
+				_, err := c.Acquire(t.Context(), held.Key(), locker.WithWait(wait))
+				matches(t, err, locker.ErrHeld)
+			})
+		}
+	}
+	calls.Wait()
+}
+
 func TestManyKeysShareALook(t *testing.T) {
+	for name, test := range map[string]struct {
+		keys, looks int
+		delay, wait time.Duration
+	}{
+		"many":  {keys: 500, looks: 8, delay: 80 * time.Millisecond, wait: 5 * time.Second},
+		"brief": {keys: 50, looks: 1, delay: time.Millisecond, wait: 50 * time.Millisecond},
+	} {
+		t.Run(name, func(t *testing.T) {
+			bubble(t, func(t *testing.T) {
+				r, c := newRemote(t, test.delay)
+				waitTwiceForEach(t, c, newClient(t, r.store.Locker()), test.keys, test.wait)
+				equal(t, "inspections", len(r.seen("inspect")), test.looks)
+			})
+		})
+	}
+}
+
+// keyByKey is a backend that has Inspect, but not InspectTokens.
+type keyByKey struct {
+	locker.Locker
+	locker.Inspector
+}
+
+func (k keyByKey) InspectsFor(i locker.Inspector) bool { return i == k }
+
+func TestManyKeysGetALookWithoutBatches(t *testing.T) {
 	bubble(t, func(t *testing.T) {
-		r, c := newRemote(t, 80*time.Millisecond)
-		var calls sync.WaitGroup
-		for _, held := range acquireMany(t, newClient(t, r.store.Locker()), 500) {
-			for range 2 {
-				calls.Go(func() {
-					_, err := c.Acquire(t.Context(), held.Key(), locker.WithWait(5*time.Second))
-					matches(t, err, locker.ErrHeld)
-				})
-			}
-		}
-		calls.Wait()
-		if looks := len(r.seen("inspect")); looks > 12 {
-			t.Errorf("500 keys took %d inspections, want at most 12", looks)
-		}
+		r, _ := newRemote(t, 2*time.Millisecond)
+		waitTwiceForEach(t, newClient(t, keyByKey{r, r}), newClient(t, r.store.Locker()), 500, time.Second)
+	})
+}
+
+// renaming inherits an Inspect that reads other keys than it locks.
+type renaming struct{ *remote }
+
+func (r renaming) Acquire(ctx context.Context, req locker.Request) (locker.Lease, error) {
+	req.Key = "tenant/" + req.Key
+	return r.remote.Acquire(ctx, req)
+}
+
+func TestInheritedInspectIsNoEvidence(t *testing.T) {
+	bubble(t, func(t *testing.T) {
+		r, _ := newRemote(t, time.Millisecond)
+		acquire(t, newClient(t, r.store.Locker()))
+		r.on("acquire", always(hung))
+		equal(t, "held", countHeld(t, newClient(t, renaming{r}), 20, 0, locker.WithWait(500*time.Millisecond)), 0)
 	})
 }
 

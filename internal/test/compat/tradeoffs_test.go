@@ -85,8 +85,9 @@ type tradeoff struct {
 //     one that is busy with logins, which earlier repeats kept from ever catching up.
 //   - The stream interceptors of the application's etcd client do not see keepalives if it has a password, unlike
 //     in 5c341d2. They can only be passed together with the one that logs in.
-//   - Timed waits that queue in a Client send up to 40 inspections a second, and advisory waiters without a session
-//     up to 2,000 tries. In 5c341d2 they sent nothing, and so could not tell a held key from a free one.
+//   - Timed waits that queue in a Client inspect their keys, and advisory waiters without a session send up to 2,000
+//     tries a second. With several waits on each of hundreds of advisory keys, that about doubles their cost to the
+//     server. In 5c341d2 they sent nothing, and so could not tell a held key from a free one.
 var tradeoffs = []tradeoff{
 	{
 		release3, `^permits/wrapped/free=0/`, requests,

@@ -101,7 +101,6 @@ func New(ctx context.Context, db *sql.DB, dialect Dialect, opts Options) (*Backe
 	}
 	statements, err := dialect.statements(strings.Clone(opts.Table))
 	s := &store{pool: pool.New(db, opts.OwnsDB, statements.activity), sql: statements, ownsDB: opts.OwnsDB, mayCreate: !opts.WithoutDDL}
-	s.pool.ShrinkIfFromURL(ctx)
 	s.logger = cmp.Or(opts.Logger, slog.New(slog.DiscardHandler))
 	s.durability.logger = s.logger
 	var b *Backend
@@ -112,8 +111,10 @@ func New(ctx context.Context, db *sql.DB, dialect Dialect, opts Options) (*Backe
 	}
 	if err != nil {
 		_ = s.Close() // err says more
+		return nil, err
 	}
-	return b, err
+	s.pool.ShrinkIfFromURL(ctx)
+	return b, nil
 }
 
 func open(ctx context.Context, s *store, dialect Dialect, opts Options) (*Backend, error) {

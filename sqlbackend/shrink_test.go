@@ -1,51 +1,100 @@
 package sqlbackend_test
 
 import (
+	"context"
+	"net"
+	"slices"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
+
+	"github.com/jackc/pgx/v5"
+	"github.com/jackc/pgx/v5/stdlib"
 
 	"github.com/locker/locker"
 	"github.com/locker/locker/internal/servertest"
 	"github.com/locker/locker/sqlbackend"
 )
 
-// The test is not parallel, because a slow reply during Open would count as trouble.
+// lag delays each request on the connections that it dials.
+type lag struct{ delay atomic.Int64 }
+
+func (l *lag) dial(ctx context.Context, network, addr string) (net.Conn, error) {
+	conn, err := new(net.Dialer).DialContext(ctx, network, addr)
+	return laggingConn{conn, l}, err
+}
+
+type laggingConn struct {
+	net.Conn
+	lag *lag
+}
+
+func (c laggingConn) Write(p []byte) (int, error) {
+	time.Sleep(time.Duration(c.lag.delay.Load()))
+	return c.Conn.Write(p)
+}
+
+// The test is not parallel, because a reply that is slow by chance would count as trouble.
 func TestSurplusConnections(t *testing.T) {
 	servertest.Long(t)
 	d := startPostgres(t)
-	given := openDB(t, "pgx", d.server.URL)
-	given.SetMaxIdleConns(8)
-	onGiven, err := sqlbackend.New(t.Context(), given, d.dialect, sqlbackend.Options{OwnsDB: true})
-	check(t, err)
-	defer onGiven.Close()
-	fromURL := func() *sqlbackend.Backend { return open(t, d.url, locker.Config{}) }
+	const opened, quick, distant, slow = 6, 0, 65 * time.Millisecond, 300 * time.Millisecond
+	fromURL := func(l *lag) *sqlbackend.Backend { return open(t, d.url, locker.Config{Dial: l.dial}) }
+	slowToOpen := func(l *lag) *sqlbackend.Backend {
+		l.delay.Store(int64(slow))
+		defer l.delay.Store(quick)
+		return fromURL(l)
+	}
+	onGivenDB := func(l *lag) *sqlbackend.Backend {
+		config, err := pgx.ParseConfig(d.server.URL)
+		check(t, err)
+		config.DialFunc = l.dial
+		given := stdlib.OpenDB(*config)
+		given.SetMaxIdleConns(8)
+		b, err := sqlbackend.New(t.Context(), given, d.dialect, sqlbackend.Options{OwnsDB: true})
+		check(t, err)
+		t.Cleanup(func() { _ = b.Close() })
+		return b
+	}
 
-	const opened, quick, slow = 6, time.Millisecond, time.Second
 	var all sync.WaitGroup
 	for name, test := range map[string]struct {
-		backend     *sqlbackend.Backend
-		first, then time.Duration // reply times
-		kept        int
+		open   func(*lag) *sqlbackend.Backend
+		delays []time.Duration // one for each lock
+		kept   int
 	}{
-		"after-trouble":           {fromURL(), slow, quick, 1},
-		"after-a-burst":           {fromURL(), quick, quick, opened},
-		"on-a-slow-server":        {fromURL(), slow, slow, opened},
-		"on-the-applications-own": {onGiven, slow, quick, opened},
+		"after-trouble":           {fromURL, []time.Duration{slow, quick}, 1},
+		"after-a-burst":           {fromURL, []time.Duration{quick}, opened},
+		"after-a-slow-open":       {slowToOpen, []time.Duration{quick}, opened},
+		"after-preparing":         {fromURL, slices.Repeat([]time.Duration{distant}, 10), opened},
+		"on-a-slow-server":        {fromURL, []time.Duration{slow}, opened},
+		"on-the-applications-own": {onGivenDB, []time.Duration{slow, quick}, opened},
 	} {
+		network := new(lag)
+		b := test.open(network)
 		all.Go(func() {
 			t.Run(name, func(t *testing.T) {
-				openIdle(t, test.backend, opened)
-				test.backend.SetReplyTime(test.first)
-				test.backend.SetReplyTime(test.then)
-				time.Sleep(9 * time.Second) // longer than a surplus is kept
-				if got := test.backend.DB().Stats().OpenConnections; got != test.kept {
-					t.Errorf("%d connections are open, want %d", got, test.kept)
+				openIdle(t, b, opened)
+				for _, delay := range test.delays {
+					network.delay.Store(int64(delay))
+					servertest.Release(t, b, acquire(t, b, name))
 				}
+				wantOpenAfter(t, b, 9*time.Second, test.kept) // longer than a surplus is kept
+				openIdle(t, b, opened)                        // a burst after the trouble
+				wantOpenAfter(t, b, time.Second, opened)
 			})
 		})
 	}
 	all.Wait()
+}
+
+func wantOpenAfter(t *testing.T, b *sqlbackend.Backend, d time.Duration, want int) {
+	t.Helper()
+	time.Sleep(d)
+	if got := b.DB().Stats().OpenConnections; got != want {
+		t.Errorf("%d connections are open after %v, want %d", got, d, want)
+	}
 }
 
 // openIdle leaves n idle connections in the Backend's pool.

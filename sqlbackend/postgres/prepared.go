@@ -7,6 +7,7 @@ import (
 	"errors"
 	"strings"
 	"sync/atomic"
+	"time"
 
 	"github.com/jackc/pgx/v5"
 
@@ -24,6 +25,8 @@ type preparingConn struct {
 
 	uses  map[string]int    // by a statement's text
 	names map[string]string // of the prepared statements, by their text
+
+	lastPrepared time.Time
 }
 
 // usesBeforePrepare spares a connection that takes few locks the round trips of preparing.
@@ -42,6 +45,9 @@ var errPooler = errors.New("the connection leads to a pooler")
 
 // Number identifies the connection within its pool.
 func (c *preparingConn) Number() int64 { return c.number }
+
+// LastPrepared returns when a statement was last prepared, or the zero time.
+func (c *preparingConn) LastPrepared() time.Time { return c.lastPrepared }
 
 func (c *preparingConn) ExecContext(ctx context.Context, query string, args []driver.NamedValue) (driver.Result, error) {
 	r, err := c.send(ctx, query, args)
@@ -123,6 +129,7 @@ func (c *preparingConn) prepare(ctx context.Context, query string) error {
 			return err
 		}
 		c.names[text] = name
+		c.lastPrepared = time.Now()
 	}
 	return nil
 }

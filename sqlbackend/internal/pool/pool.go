@@ -241,6 +241,7 @@ func tryInPlace[T any](ctx context.Context, p *Pool, place int, free func(), sen
 			if err == nil { // even if the caller has left: the outage's probe may still be connecting
 				outage.Note(ctx, f.sent, nil)
 				p.noteReplyTime(time.Since(f.sent))
+				p.noteIfSlow(conn, f.sent)
 			}
 		}
 		if err != nil && detached.Err() != nil {
@@ -265,9 +266,6 @@ func tryInPlace[T any](ctx context.Context, p *Pool, place int, free func(), sen
 func (p *Pool) noteReplyTime(took time.Duration) {
 	p.replyTime.Store(int64(took))
 	p.places.slow.Store(took > pace.Silence)
-	if took >= troubledReply {
-		p.noteTrouble()
-	}
 }
 
 // tagFor returns a tag that no other statement in flight has. If possible it belongs to the connection,

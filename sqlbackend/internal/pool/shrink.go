@@ -2,6 +2,7 @@ package pool
 
 import (
 	"context"
+	"database/sql"
 	"time"
 )
 
@@ -30,10 +31,16 @@ func MarkFromURL(ctx context.Context) context.Context {
 }
 
 // ShrinkIfFromURL lets the pool close its surplus connections, if ctx is marked with [MarkFromURL].
+// Earlier trouble does not count, because setting up a table can be slow on a healthy server.
 func (p *Pool) ShrinkIfFromURL(ctx context.Context) {
-	if ctx.Value(fromURLKey{}) != nil {
-		p.gate.Go(p.shrink)
+	if ctx.Value(fromURLKey{}) == nil {
+		return
 	}
+	select {
+	case <-p.troubled:
+	default:
+	}
+	p.gate.Go(p.shrink)
 }
 
 // noteTrouble reports a slow or overdue reply, or a connection that has failed.
@@ -44,7 +51,20 @@ func (p *Pool) noteTrouble() {
 	}
 }
 
-// shrink closes surplus connections for a while after any trouble.
+// noteIfSlow reports a slow reply as trouble, unless the statement was first prepared. That takes four
+// round trips, so a distant server would seem to be in trouble.
+func (p *Pool) noteIfSlow(conn *sql.Conn, sent time.Time) {
+	if time.Since(sent) < troubledReply {
+		return
+	}
+	var prepared time.Time
+	withDriverConn(conn, func(c interface{ LastPrepared() time.Time }) { prepared = c.LastPrepared() })
+	if prepared.Before(sent) {
+		p.noteTrouble()
+	}
+}
+
+// shrink closes surplus connections for a while after any trouble, or until only one is left.
 func (p *Pool) shrink(ctx context.Context) {
 	var until time.Time
 	var next <-chan time.Time // nil while there has been no recent trouble
@@ -54,7 +74,10 @@ func (p *Pool) shrink(ctx context.Context) {
 			until = time.Now().Add(shrinkFor)
 		case <-next:
 			next = nil
-			p.closeSurplus()
+			oneIsLeft := p.closeSurplus()
+			if oneIsLeft { // what is opened from now on is not due to the trouble
+				until = time.Time{}
+			}
 		case <-ctx.Done():
 			return
 		}
@@ -65,9 +88,12 @@ func (p *Pool) shrink(ctx context.Context) {
 }
 
 // closeSurplus closes the idle connections that have not been needed lately, but never the last.
-func (p *Pool) closeSurplus() {
+// It reports whether it has closed all the others.
+func (p *Pool) closeSurplus() bool {
 	needed := max(1, p.places.usedWithin(surplusAfter))
-	if p.db.Stats().Idle > needed && p.ReplyTime() < troubledReply {
-		p.closeIdleBeyond(needed)
+	if p.db.Stats().Idle <= needed || p.ReplyTime() >= troubledReply {
+		return false
 	}
+	p.closeIdleBeyond(needed)
+	return p.db.Stats().OpenConnections == 1
 }

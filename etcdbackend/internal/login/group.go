@@ -23,6 +23,8 @@ const (
 	timeout = time.Minute
 	// usualLogin is about how long a login takes on an idle server.
 	usualLogin = 100 * time.Millisecond
+	// maxEarlyCopies limits the copies that a frozen member causes. By then, one has reached another.
+	maxEarlyCopies = 5
 )
 
 // hedgeBackoff is how long a login may go without a reply before another is sent, although no member
@@ -109,17 +111,21 @@ func (g *group) run(ctx context.Context) result {
 
 // hedge calls sendCopy whenever another member may do better, until ctx ends.
 func (g *group) hedge(ctx context.Context, sendCopy func()) {
-	hedges, sent := 0, time.Now()
+	var early, late int // copies
+	sent := time.Now()
 	for pace.Sleep(ctx, usualLogin) {
 		connected := g.client.ActiveConnection().GetState() == connectivity.Ready
-		if !connected || len(g.client.Endpoints()) == 1 {
+		switch {
+		case !connected, len(g.client.Endpoints()) == 1:
+			continue
+		case time.Since(sent) >= hedgeBackoff.Delay(late):
+			late++
+		case early < maxEarlyCopies && memberSeemsFrozen(ctx, g.client):
+			early++
+		default:
 			continue
 		}
-		overdue := time.Since(sent) >= hedgeBackoff.Delay(hedges)
-		if overdue || memberSeemsFrozen(ctx, g.client) {
-			sendCopy()
-			hedges++
-			sent = time.Now()
-		}
+		sendCopy()
+		sent = time.Now()
 	}
 }

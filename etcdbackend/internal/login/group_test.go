@@ -62,8 +62,8 @@ func TestLoginIsRepeatedEarlyOnlyPastAFrozenMember(t *testing.T) {
 		prompt = 10 * time.Millisecond
 		busy   = 300 * time.Millisecond
 		silent = time.Hour
-		// Each login takes this long, which leaves time for five early copies, or one late one.
-		loginTime = 2750 * time.Millisecond
+		// Each login takes this long, which leaves time for seven early copies, or one late one.
+		loginTime = 3750 * time.Millisecond
 	)
 	for _, test := range []struct {
 		name    string

@@ -75,14 +75,15 @@ type tradeoff struct {
 //     as on the other backends. With a goroutine for each renewal, a busy process lost locks.
 //   - A third-party ExtendBatch whose time grows with its size can lose locks that ca08d97 kept, unless a full batch
 //     returns within a seventh of the TTL. It looks like a slow server, on which small batches lose locks.
-//   - For 30 s after a slow reply or a failed connection, a table's pool logs in again after 6 s of quiet, and not
+//   - After a slow reply or a failed connection, a table's pool logs in again after 6 s of quiet, and not
 //     after a minute as in 5c341d2. That can fail a call with a short deadline, or cost locks if logins are slow.
 //     A fleet that kept its connections after a pause left none for the application.
 //   - If etcd accepts a connection but never answers the login, Open fails after 7 s to a minute, and not after
 //     dial_timeout as in 5c341d2. That server looks like one that is checking the passwords of a fleet.
-//   - If an etcd token is refused while one member is frozen and the others take over 0.2 s to reply, the login is
-//     repeated after 2, 6 and 14 s, and not every 0.3 s as in 5c341d2. That can cost locks. Such a cluster looks like
-//     one that is busy with logins, which earlier repeats kept from ever catching up.
+//   - If an etcd token is refused while one member is frozen, the login is repeated every 0.5 s, and not every 0.3 s
+//     as in 5c341d2. That can fail a call with a deadline of a second. If the other members take over 0.2 s to reply,
+//     it is repeated after 2, 6 and 14 s, which can cost locks. Such a cluster looks like one that is busy with
+//     logins, which earlier repeats kept from ever catching up.
 //   - The stream interceptors of the application's etcd client do not see keepalives if it has a password, unlike
 //     in 5c341d2. They can only be passed together with the one that logs in.
 //   - Timed waits that queue in a Client inspect their keys, and advisory waiters without a session send up to 2,000

@@ -16,6 +16,7 @@ import (
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/test/bufconn"
 
+	"github.com/locker/locker/internal/faketime"
 	"github.com/locker/locker/internal/pace"
 )
 
@@ -80,7 +81,7 @@ func TestLoginIsRepeatedEarlyOnlyPastAFrozenMember(t *testing.T) {
 		{"there is no other", []time.Duration{silent}, 1},
 	} {
 		t.Run(test.name, func(t *testing.T) {
-			synctest.Test(t, func(t *testing.T) {
+			faketime.Test(t, func(t *testing.T) {
 				var logins atomic.Int32
 				g := &group{client: dialMembers(t, test.members), send: func(ctx context.Context) result {
 					logins.Add(1)

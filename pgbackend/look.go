@@ -63,7 +63,7 @@ func (b *Backend) lookWhileQueued(ctx, queuing context.Context, leave func(), r 
 }
 
 // look tries the key once it has a place, unless queuing ends first. It returns ErrHeld if the wait
-// goes on. That includes an outage or a lack of room, which may be over when the request's turn comes.
+// goes on, as it also does without room for a look.
 func (b *Backend) look(ctx, queuing context.Context, r *request) error {
 	places := b.looks.of(ctx)
 	select {
@@ -77,15 +77,24 @@ func (b *Backend) look(ctx, queuing context.Context, r *request) error {
 	}
 	began := time.Now()
 	err := b.try(ctx, r, false)
-	_, noSession := errors.AsType[pool.DialError](err)
-	inOutage := noSession || errors.Is(markOutage(err), locker.ErrUnavailable)
-	if inOutage && r.awaitUndo(ctx) { // until it is undone, the attempt may hold the key
+	if mayOutwait(ctx, err) && r.awaitUndo(ctx) { // until it is undone, the attempt may hold the key
 		err = locker.ErrHeld
 	}
 	if errors.Is(err, locker.ErrHeld) {
 		pace.Sleep(queuing, minLookTime-time.Since(began))
 	}
 	return err
+}
+
+// mayOutwait reports whether a look has met an outage, which may be over when the request's turn comes.
+// But a wait with a deadline must learn of a silent server now. Its last look would get no reply, and it
+// would end with ErrHeld.
+func mayOutwait(ctx context.Context, err error) bool {
+	if _, timed := ctx.Deadline(); timed && isSilence(err) {
+		return false
+	}
+	_, noSession := errors.AsType[pool.DialError](err)
+	return noSession || errors.Is(markOutage(err), locker.ErrUnavailable)
 }
 
 // hasRoomToLook keeps looks, which count as locks while in flight, from using up Options.MaxLocks.

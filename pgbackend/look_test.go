@@ -3,9 +3,11 @@ package pgbackend_test
 import (
 	"bytes"
 	"context"
+	"errors"
 	"net"
 	"regexp"
 	"strconv"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"syscall"
@@ -119,5 +121,36 @@ func TestFailedLookDoesNotEndTheWait(t *testing.T) {
 	}
 	if failed > standbys/2 {
 		t.Errorf("%d of %d waits failed, want at most half", failed, standbys)
+	}
+}
+
+// The wait's turn for a session never comes, so only its looks meet the outage.
+func TestUnansweredLookExplainsATimeout(t *testing.T) {
+	servertest.Long(t)
+	t.Parallel()
+	const standbys = 20
+	server := start(t)
+	var attempts atomic.Int32
+	var silent atomic.Bool
+	holder, waiter := open(t, server.URL), openDying(t, server.URL+"&waiters=1", func(d *dying, text string) {
+		attempts.Add(int32(strings.Count(text, "EXECUTE locker_acquire")))
+		d.dead.Store(silent.Load())
+	})
+	acquire(t, holder, try("k"))
+	for i := range standbys {
+		acquire(t, holder, try(strconv.Itoa(i)))
+		wait(t.Context(), waiter, request(strconv.Itoa(i)))
+	}
+	servertest.Eventually(t, "the standbys wait", func() bool { return attempts.Load() > 2*standbys })
+
+	ctx, cancel := context.WithTimeout(t.Context(), 9*time.Second)
+	defer cancel()
+	req := request("k")
+	req.TTL = 4 * time.Second
+	answered := wait(ctx, waiter, req)
+	time.Sleep(200 * time.Millisecond) // for its first refusal
+	silent.Store(true)
+	if err := servertest.Receive(t, answered).err; !errors.Is(err, locker.ErrUnavailable) || errors.Is(err, locker.ErrHeld) {
+		t.Errorf("got %v, want ErrUnavailable and not ErrHeld", err)
 	}
 }

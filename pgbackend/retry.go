@@ -48,7 +48,7 @@ func newRetries(req locker.Request, now time.Time) retries {
 // next charges an attempt's error to the budgets, and returns what follows. WasStale reports whether the
 // attempt's session had ended unnoticed. That has a budget of its own, so next asks only if it must.
 func (r *retries) next(err error, now time.Time, outageKnown bool, wasStale func() bool) step {
-	silent := errors.Is(err, session.ErrNoReply) || errors.Is(err, context.DeadlineExceeded)
+	silent := isSilence(err)
 	if !silent {
 		r.silentSince = time.Time{}
 	} else if r.silentSince.IsZero() {
@@ -72,6 +72,11 @@ func (r *retries) next(err error, now time.Time, outageKnown bool, wasStale func
 		return stepTry
 	}
 	return stepFail
+}
+
+// isSilence reports whether an attempt has failed for lack of a reply.
+func isSilence(err error) bool {
+	return errors.Is(err, session.ErrNoReply) || errors.Is(err, context.DeadlineExceeded)
 }
 
 // maxRepeats allows for several failures in a row: each session finds a new sequence by itself, and

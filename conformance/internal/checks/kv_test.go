@@ -134,6 +134,9 @@ func TestPlantedStoreBugsAreCaught(t *testing.T) {
 			if planted.bug == comparesContent {
 				h.TTL = 4 * time.Second // the renewal must start in the last eighth of the TTL
 			}
+			if planted.check == "durability" {
+				h.TTL = 6 * time.Second // a stall of half the TTL would end the check before the crash
+			}
 			s := newTestSuite(t, h)
 			s.late = func(time.Time) time.Duration { return 0 } // one failure is enough
 			s.runChecks(t.Context(), checksNamed(t, planted.check), func(r Result) {

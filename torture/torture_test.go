@@ -74,7 +74,11 @@ func TestBroken(t *testing.T) {
 				}
 			}
 			page, err := os.ReadFile(filepath.Join(s.Out, "file.html"))
-			if err != nil || !bytes.Contains(page, []byte("<rect ")) || v.Kind == "overlap" && !bytes.Contains(page, []byte("guilty")) {
+			shown := "<rect "
+			if v.Kind == "refusal" { // it is found after the workers have stopped, so there may be no bar
+				shown = "refusals had no witness"
+			}
+			if err != nil || !bytes.Contains(page, []byte(shown)) || v.Kind == "overlap" && !bytes.Contains(page, []byte("guilty")) {
 				t.Errorf("the picture: %v\n%s", err, page)
 			}
 		})

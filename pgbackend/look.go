@@ -63,7 +63,7 @@ func (b *Backend) lookWhileQueued(ctx, queuing context.Context, leave func(), r 
 }
 
 // look tries the key once it has a place, unless queuing ends first. It returns ErrHeld if the wait
-// goes on, as it also does without room for a look.
+// must go on: the key is held, there is no room for a look, or an outage may pass.
 func (b *Backend) look(ctx, queuing context.Context, r *request) error {
 	places := b.looks.of(ctx)
 	select {

@@ -23,7 +23,7 @@ const (
 	timeout = time.Minute
 	// usualLogin is about how long a login takes on an idle server.
 	usualLogin = 100 * time.Millisecond
-	// maxEarlyCopies limits the copies that a frozen member causes. By then, one has reached another.
+	// maxEarlyCopies limits the copies that a frozen member causes. The login may only be slow.
 	maxEarlyCopies = 5
 )
 

@@ -26,7 +26,7 @@ type request struct {
 	cancel         context.CancelFunc // stops the attempts
 	decided        chan struct{}      // closed when no more attempts will be made
 
-	err   error  // the result of the latest attempt
+	err   error  // the result of the latest attempt, or of a look since then
 	grant *grant // the latest attempt that was sent; earlier ones have ended
 	// leftQueue, if not nil, is closed when the session in which the request waited holds no more locks.
 	leftQueue chan struct{}
@@ -166,10 +166,14 @@ func (b *Backend) obtain(ctx context.Context, r *request) error {
 	attempt := b.tryFirst
 	budget := newRetries(r.Request, time.Now())
 	var stale pool.StaleSessions
+	var err error
 	for {
-		began := time.Now()
-		err := attempt(ctx, r)
-		b.noteAttempt(ctx, r, began, err)
+		began, wasHeld := time.Now(), errors.Is(err, locker.ErrHeld)
+		err = attempt(ctx, r)
+		if wasHeld || b.foundHeld(r) { // the time spent waiting for a holder was no silence
+			began = time.Now()
+		}
+		outage.Note(ctx, began, markOutage(err))
 		if err == nil || ctx.Err() != nil {
 			return err
 		}
@@ -209,15 +213,11 @@ func (b *Backend) obtain(ctx context.Context, r *request) error {
 	}
 }
 
-// noteAttempt reports an attempt's result to b.outages.
-func (b *Backend) noteAttempt(ctx context.Context, r *request, began time.Time, err error) {
+// foundHeld reports whether the latest that r has learned is that its key is held.
+func (b *Backend) foundHeld(r *request) bool {
 	b.mu.Lock()
-	waitedForHolder := errors.Is(r.err, locker.ErrHeld)
-	b.mu.Unlock()
-	if waitedForHolder { // that time was no silence
-		began = time.Now()
-	}
-	outage.Note(ctx, began, markOutage(err))
+	defer b.mu.Unlock()
+	return errors.Is(r.err, locker.ErrHeld)
 }
 
 // awaitUndo waits up to outage.Pause for the latest attempt's grant to end, and reports whether it has.

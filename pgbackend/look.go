@@ -7,7 +7,6 @@ import (
 
 	"github.com/locker/locker"
 	"github.com/locker/locker/internal/pace"
-	"github.com/locker/locker/pgbackend/internal/pool"
 )
 
 // With many keys to wait for, a request can queue for a waiter's session long after its key is free.
@@ -62,9 +61,25 @@ func (b *Backend) lookWhileQueued(ctx, queuing context.Context, leave func(), r 
 	}
 }
 
-// look tries the key once it has a place, unless queuing ends first. It returns ErrHeld if the wait
-// must go on: the key is held, there is no room for a look, or an outage may pass.
+// look returns ErrHeld if the wait must go on: the key is held, there is no room for a look, or an
+// outage may pass.
 func (b *Backend) look(ctx, queuing context.Context, r *request) error {
+	err := b.tryWithPlace(ctx, queuing, r)
+	if !mayOutwait(err) {
+		return err
+	}
+	// Until it is undone, the attempt may hold the key. The limit on that starts with the request's turn.
+	if r.grant != nil {
+		_ = await(queuing, r.grant.ended) // awaitUndo checks it
+	}
+	if !r.awaitUndo(ctx) {
+		return err
+	}
+	return locker.ErrHeld
+}
+
+// tryWithPlace tries the key once the look has a place. It returns ErrHeld if it makes no attempt.
+func (b *Backend) tryWithPlace(ctx, queuing context.Context, r *request) error {
 	places := b.looks.of(ctx)
 	select {
 	case places <- struct{}{}:
@@ -77,24 +92,28 @@ func (b *Backend) look(ctx, queuing context.Context, r *request) error {
 	}
 	began := time.Now()
 	err := b.try(ctx, r, false)
-	if mayOutwait(ctx, err) && r.awaitUndo(ctx) { // until it is undone, the attempt may hold the key
-		err = locker.ErrHeld
-	}
-	if errors.Is(err, locker.ErrHeld) {
+	if err != nil {
+		b.noteLook(ctx, r, err)
 		pace.Sleep(queuing, minLookTime-time.Since(began))
 	}
 	return err
 }
 
-// mayOutwait reports whether a look has met an outage, which may be over when the request's turn comes.
-// But a wait with a deadline must learn of a silent server now. Its last look would get no reply, and it
-// would end with ErrHeld.
-func mayOutwait(ctx context.Context, err error) bool {
-	if _, timed := ctx.Deadline(); timed && isSilence(err) {
-		return false
+// noteLook keeps what a look has learned about the server, to explain a wait that runs out. A session
+// that has ended proves nothing, because a new one may work.
+func (b *Backend) noteLook(ctx context.Context, r *request, err error) {
+	conclusive := errors.Is(err, locker.ErrHeld) || isSilence(err) || isDialError(err)
+	if !conclusive || ctx.Err() != nil {
+		return
 	}
-	_, noSession := errors.AsType[pool.DialError](err)
-	return noSession || errors.Is(markOutage(err), locker.ErrUnavailable)
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	r.err = err
+}
+
+// mayOutwait reports whether a look has met an outage, which may be over when the request's turn comes.
+func mayOutwait(err error) bool {
+	return isDialError(err) || errors.Is(markOutage(err), locker.ErrUnavailable)
 }
 
 // hasRoomToLook keeps looks, which count as locks while in flight, from using up Options.MaxLocks.

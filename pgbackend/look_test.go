@@ -124,6 +124,51 @@ func TestFailedLookDoesNotEndTheWait(t *testing.T) {
 	}
 }
 
+// The pause outlasts both a call's patience with silence and its wait for a look to be undone.
+func TestQueuedWaitsOutlastALongPause(t *testing.T) {
+	servertest.Long(t)
+	t.Parallel()
+	const standbys = 60
+	server := start(t)
+	var attempts atomic.Int32
+	holder, waiter := open(t, server.URL), tap(t, server.URL+"&waiters=1", func(_ *tapped, p []byte) ([]byte, error) {
+		attempts.Add(int32(bytes.Count(p, []byte("EXECUTE locker_acquire"))))
+		return p, nil
+	})
+	var held []locker.Lease
+	for i := range standbys {
+		held = append(held, acquire(t, holder, try(strconv.Itoa(i))))
+	}
+	ctx, cancel := context.WithTimeout(t.Context(), 2*time.Minute)
+	defer cancel()
+	results := make(chan error, standbys)
+	for _, lease := range held {
+		go func() {
+			req := request(lease.Key)
+			req.TTL = 15 * time.Second
+			_, err := waiter.Acquire(ctx, req)
+			results <- err
+		}()
+	}
+	servertest.Eventually(t, "the standbys wait", func() bool { return attempts.Load() > 2*standbys })
+
+	servertest.Must(t, server.Pause(ctx))
+	time.Sleep(25 * time.Second)
+	servertest.Must(t, server.Resume(ctx))
+	for _, lease := range held {
+		release(t, holder, lease)
+	}
+	failed := 0
+	for range standbys {
+		if servertest.Receive(t, results) != nil {
+			failed++
+		}
+	}
+	if failed > standbys/3 {
+		t.Errorf("%d of %d waits failed, want only the few whose turn came in the pause", failed, standbys)
+	}
+}
+
 // The wait's turn for a session never comes, so only its looks meet the outage.
 func TestUnansweredLookExplainsATimeout(t *testing.T) {
 	servertest.Long(t)

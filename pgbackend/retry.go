@@ -79,15 +79,20 @@ func isSilence(err error) bool {
 	return errors.Is(err, session.ErrNoReply) || errors.Is(err, context.DeadlineExceeded)
 }
 
+// isDialError reports whether an attempt has failed because no session could be opened.
+func isDialError(err error) bool {
+	_, ok := errors.AsType[pool.DialError](err)
+	return ok
+}
+
 // maxRepeats allows for several failures in a row: each session finds a new sequence by itself, and
 // the cancellation of a wait can arrive late and hit another statement.
 const maxRepeats = 5
 
 // repeats returns how often an attempt is repeated at once after err.
 func repeats(err error) int {
-	_, connecting := errors.AsType[pool.DialError](err)
 	switch {
-	case connecting, errors.Is(err, wire.ErrEnded):
+	case isDialError(err), errors.Is(err, wire.ErrEnded):
 		return 0
 	case errors.Is(err, errTokenSource), pgerr.Code(err) == wire.QueryCanceled:
 		return maxRepeats

@@ -116,7 +116,10 @@ func (g *group) hedge(ctx context.Context, sendCopy func()) {
 	for pace.Sleep(ctx, usualLogin) {
 		connected := g.client.ActiveConnection().GetState() == connectivity.Ready
 		switch {
-		case !connected, len(g.client.Endpoints()) == 1:
+		case !connected:
+			sent = time.Now() // gRPC holds the login back, so no member is late with it
+			continue
+		case len(g.client.Endpoints()) == 1:
 			continue
 		case time.Since(sent) >= hedgeBackoff.Delay(late):
 			late++

@@ -31,8 +31,8 @@ func (m member) MemberList(ctx context.Context, _ *pb.MemberListRequest) (*pb.Me
 	return nil, rpctypes.ErrGRPCInvalidAuthToken
 }
 
-// dialMembers returns a client that is connected, in memory, to one member for each delay.
-func dialMembers(t *testing.T, delays []time.Duration) *clientv3.Client {
+// dialMembers returns a client that connects, in memory and after dialTime, to one member for each delay.
+func dialMembers(t *testing.T, dialTime time.Duration, delays []time.Duration) *clientv3.Client {
 	config := clientv3.Config{Logger: zap.NewNop()}
 	listeners := map[string]*bufconn.Listener{}
 	for i, delay := range delays {
@@ -45,6 +45,7 @@ func dialMembers(t *testing.T, delays []time.Duration) *clientv3.Client {
 		config.Endpoints = append(config.Endpoints, endpoint)
 	}
 	dial := func(ctx context.Context, endpoint string) (net.Conn, error) {
+		pace.Sleep(ctx, dialTime)
 		return listeners[endpoint].DialContext(ctx)
 	}
 	config.DialOptions = []grpc.DialOption{grpc.WithContextDialer(dial)}
@@ -83,7 +84,7 @@ func TestLoginIsRepeatedEarlyOnlyPastAFrozenMember(t *testing.T) {
 		t.Run(test.name, func(t *testing.T) {
 			faketime.Test(t, func(t *testing.T) {
 				var logins atomic.Int32
-				g := &group{client: dialMembers(t, test.members), send: func(ctx context.Context) result {
+				g := &group{client: dialMembers(t, 0, test.members), send: func(ctx context.Context) result {
 					logins.Add(1)
 					pace.Sleep(ctx, loginTime)
 					return result{err: ctx.Err()}
@@ -99,4 +100,19 @@ func TestLoginIsRepeatedEarlyOnlyPastAFrozenMember(t *testing.T) {
 			})
 		})
 	}
+}
+
+func TestTimeWithoutAConnectionCausesNoCopy(t *testing.T) {
+	faketime.Test(t, func(t *testing.T) {
+		const dialTime, loginTime = 5 * time.Second, time.Second
+		var logins atomic.Int32
+		g := &group{client: dialMembers(t, dialTime, make([]time.Duration, 3)), send: func(ctx context.Context) result {
+			logins.Add(1)
+			pace.Sleep(ctx, dialTime+loginTime)
+			return result{err: ctx.Err()}
+		}}
+		if err := g.run(t.Context()).err; err != nil || logins.Load() != 1 {
+			t.Errorf("got %v after %d logins, want no error after one", err, logins.Load())
+		}
+	})
 }

@@ -13,7 +13,7 @@ import (
 const (
 	maxLookers = 4
 	lookWindow = 2 * time.Millisecond   // before a looker's first batch, to collect a burst
-	lookPause  = 100 * time.Millisecond // after each batch
+	lookPause  = 100 * time.Millisecond // after each batch, and after a failure
 )
 
 // dueLook is a look that has not been sent.
@@ -52,14 +52,18 @@ func (c *Client) look(ctx context.Context, key string, w *waiter) {
 
 // sendLooks sends the looks that are due, until there is none.
 func (c *Client) sendLooks() {
-	limit, pause := 1, time.Duration(0)
-	if c.inspectsInBatches() {
-		limit, pause = MaxPermits, lookPause
+	batched := c.inspectsInBatches()
+	limit := 1
+	if batched {
+		limit = MaxPermits
 		pace.Sleep(c.ctx, lookWindow)
 	}
 	for looks := c.queue.takeLooks(limit); len(looks) > 0; looks = c.queue.takeLooks(limit) {
-		c.queue.finishLooks(looks, c.sight(looks))
-		pace.Sleep(c.ctx, pause)
+		seen, err := c.sight(looks)
+		c.queue.finishLooks(looks, seen)
+		if batched || err != nil {
+			pace.Sleep(c.ctx, lookPause)
+		}
 	}
 }
 
@@ -89,17 +93,19 @@ func (q *queue) finishLooks(looks []dueLook, seen []sighting) {
 	}
 }
 
-// sight sends one request. It returns a sighting for each look, which is zero unless its key was held.
-func (c *Client) sight(looks []dueLook) []sighting {
+// sight sends one request. Even if that fails, it returns a sighting for each look, which is zero unless
+// its key was held.
+func (c *Client) sight(looks []dueLook) ([]sighting, error) {
 	call := within(context.WithoutCancel(looks[0].values), c.ctx, inspectTimeout)
 	defer call.end()
 	seen := make([]sighting, len(looks))
 	if len(looks) == 1 {
-		if h, err := c.inspectServer(call, looks[0].key); err == nil && h.Token != 0 {
+		h, err := c.inspectServer(call, looks[0].key)
+		if err == nil && h.Token != 0 {
 			held := &HeldError{Key: looks[0].key, Holder: h.Holder}
 			seen[0] = sighting{held: held, at: time.Now(), onlyReaders: h.Readers > 0 && h.Waiters <= 0}
 		}
-		return seen
+		return seen, err
 	}
 	keys := make([]string, len(looks))
 	for i, look := range looks {
@@ -108,12 +114,12 @@ func (c *Client) sight(looks []dueLook) []sighting {
 	batches, _ := As[BatchInspector](c.locker)
 	tokens, err := batches.InspectTokens(call, keys)
 	if err != nil || len(tokens) != len(keys) {
-		return seen
+		return seen, err
 	}
 	for i, token := range tokens {
 		if token != 0 {
 			seen[i] = sighting{held: &HeldError{Key: keys[i]}, at: time.Now(), onlyReaders: true}
 		}
 	}
-	return seen
+	return seen, nil
 }

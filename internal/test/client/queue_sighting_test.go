@@ -173,6 +173,32 @@ func TestManyKeysGetALookWithoutBatches(t *testing.T) {
 	})
 }
 
+// failingInspector loses the reply to each inspection.
+type failingInspector struct{ locker.Inspector }
+
+func (f failingInspector) Inspect(ctx context.Context, key string) (locker.Holding, error) {
+	_, _ = f.Inspector.Inspect(ctx, key)
+	return locker.Holding{}, locker.ErrUnavailable
+}
+
+func TestFailingLooksArePaced(t *testing.T) {
+	bubble(t, func(t *testing.T) {
+		r, _ := newRemote(t, time.Millisecond)
+		c := newClient(t, keyByKey{r, failingInspector{r}})
+		var calls sync.WaitGroup
+		for _, held := range acquireMany(t, newClient(t, r.store.Locker()), 500) {
+			for range 2 {
+				calls.Go(func() {
+					_, err := c.Acquire(t.Context(), held.Key(), locker.WithWait(time.Second))
+					matches(t, err, context.DeadlineExceeded)
+				})
+			}
+		}
+		calls.Wait()
+		equal(t, "inspections in half a second", len(r.seen("inspect")), 20)
+	})
+}
+
 // renaming inherits an Inspect that reads other keys than it locks.
 type renaming struct{ *remote }
 

@@ -2,6 +2,7 @@ package login
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"net"
 	"sync/atomic"
@@ -26,8 +27,10 @@ type member struct {
 	delay time.Duration
 }
 
-func (m member) MemberList(ctx context.Context, _ *pb.MemberListRequest) (*pb.MemberListResponse, error) {
-	pace.Sleep(ctx, m.delay)
+func (m member) MemberList(ctx context.Context, req *pb.MemberListRequest) (*pb.MemberListResponse, error) {
+	if req.GetLinearizable() { // the delay is that of reaching the leader
+		pace.Sleep(ctx, m.delay)
+	}
 	return nil, rpctypes.ErrGRPCInvalidAuthToken
 }
 
@@ -48,7 +51,13 @@ func dialMembers(t *testing.T, dialTime time.Duration, delays []time.Duration) *
 		pace.Sleep(ctx, dialTime)
 		return listeners[endpoint].DialContext(ctx)
 	}
-	config.DialOptions = []grpc.DialOption{grpc.WithContextDialer(dial)}
+	forbid := func(
+		context.Context, *grpc.StreamDesc, *grpc.ClientConn, string, grpc.Streamer, ...grpc.CallOption,
+	) (grpc.ClientStream, error) {
+		t.Error("a ping passed the client's interceptors, which would log in")
+		return nil, errors.ErrUnsupported
+	}
+	config.DialOptions = []grpc.DialOption{grpc.WithContextDialer(dial), grpc.WithChainStreamInterceptor(forbid)}
 	client, err := clientv3.New(config)
 	if err != nil {
 		t.Fatal(err)

@@ -64,7 +64,7 @@ func (p *Pool) noteIfSlow(conn *sql.Conn, sent time.Time) {
 	}
 }
 
-// shrink closes surplus connections for a while after any trouble, or until only one is left.
+// shrink closes surplus connections for a while after any trouble, or until it has closed all but one.
 func (p *Pool) shrink(ctx context.Context) {
 	var until time.Time
 	var next <-chan time.Time // nil while there has been no recent trouble

@@ -75,6 +75,8 @@ type Backend struct {
 	keptSessions int       // the waiters' sessions that are exempt from rotation; see awaitRounds
 	blocked      error     // set while a migration has locked the token sequence
 	nextProbe    time.Time // when one attempt may check whether it still has
+
+	latestLook chan struct{} // closed when that look has its result; nil before the first
 }
 
 // New returns a Backend that opens its own connections with config, which must come from

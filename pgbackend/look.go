@@ -6,7 +6,11 @@ import (
 	"time"
 
 	"github.com/locker/locker"
+	"github.com/locker/locker/internal/backend/pgerr"
 	"github.com/locker/locker/internal/pace"
+	"github.com/locker/locker/pgbackend/internal/pool"
+	"github.com/locker/locker/pgbackend/internal/session"
+	"github.com/locker/locker/pgbackend/internal/wire"
 )
 
 // With many keys to wait for, a request can queue for a waiter's session long after its key is free.
@@ -64,11 +68,19 @@ func (b *Backend) lookWhileQueued(ctx, queuing context.Context, leave func(), r 
 // look returns ErrHeld if the wait must go on: the key is held, there is no room for a look, or an
 // outage may pass.
 func (b *Backend) look(ctx, queuing context.Context, r *request) error {
+	answered := b.awaitLatestLook(queuing)
+	if queuing.Err() != nil {
+		return locker.ErrHeld
+	}
+	if !answered {
+		b.noteCause(ctx, r, session.ErrNoReply)
+	}
 	err := b.tryWithPlace(ctx, queuing, r)
 	if !mayOutwait(err) {
 		return err
 	}
-	// Until it is undone, the attempt may hold the key. The limit on that starts with the request's turn.
+	// Until it is undone, the attempt may hold the key. That may take as long as the request queues,
+	// and then as long as for any other attempt.
 	if r.grant != nil {
 		_ = await(queuing, r.grant.ended) // awaitUndo checks it
 	}
@@ -76,6 +88,19 @@ func (b *Backend) look(ctx, queuing context.Context, r *request) error {
 		return err
 	}
 	return locker.ErrHeld
+}
+
+// awaitLatestLook waits for the reply to the Backend's latest look, or until the pool avoids its session.
+// A request cannot go on without its look's result, so looks must not pile up on a dead connection.
+func (b *Backend) awaitLatestLook(queuing context.Context) (answered bool) {
+	b.mu.Lock()
+	latest := b.latestLook
+	b.mu.Unlock()
+	if latest == nil {
+		return true
+	}
+	_ = awaitFor(queuing, latest, pool.StallTimeout) // the caller checks queuing
+	return isClosed(latest)
 }
 
 // tryWithPlace tries the key once the look has a place. It returns ErrHeld if it makes no attempt.
@@ -90,19 +115,24 @@ func (b *Backend) tryWithPlace(ctx, queuing context.Context, r *request) error {
 	if !b.hasRoomToLook() {
 		return locker.ErrHeld
 	}
-	began := time.Now()
+	began, done := time.Now(), make(chan struct{})
+	b.mu.Lock()
+	b.latestLook = done
+	b.mu.Unlock()
 	err := b.try(ctx, r, false)
+	close(done)
 	if err != nil {
-		b.noteLook(ctx, r, err)
+		b.noteCause(ctx, r, err)
 		pace.Sleep(queuing, minLookTime-time.Since(began))
 	}
 	return err
 }
 
-// noteLook keeps what a look has learned about the server, to explain a wait that runs out. A session
-// that has ended proves nothing, because a new one may work.
-func (b *Backend) noteLook(ctx context.Context, r *request, err error) {
-	conclusive := errors.Is(err, locker.ErrHeld) || isSilence(err) || isDialError(err)
+// noteCause keeps what a request has learned about the server, to explain a wait that runs out. A session
+// that has ended proves nothing, because a new one may work. A full server still serves the open ones.
+func (b *Backend) noteCause(ctx context.Context, r *request, err error) {
+	unreachable := isDialError(err) && pgerr.Code(err) != wire.TooManyConnections
+	conclusive := errors.Is(err, locker.ErrHeld) || isSilence(err) || unreachable
 	if !conclusive || ctx.Err() != nil {
 		return
 	}

@@ -182,10 +182,7 @@ func TestUnansweredLookExplainsATimeout(t *testing.T) {
 		d.dead.Store(silent.Load())
 	})
 	acquire(t, holder, try("k"))
-	for i := range standbys {
-		acquire(t, holder, try(strconv.Itoa(i)))
-		wait(t.Context(), waiter, request(strconv.Itoa(i)))
-	}
+	standBy(t, waiter, holder, standbys)
 	servertest.Eventually(t, "the standbys wait", func() bool { return attempts.Load() > 2*standbys })
 
 	ctx, cancel := context.WithTimeout(t.Context(), 9*time.Second)
@@ -197,5 +194,111 @@ func TestUnansweredLookExplainsATimeout(t *testing.T) {
 	silent.Store(true)
 	if err := servertest.Receive(t, answered).err; !errors.Is(err, locker.ErrUnavailable) || errors.Is(err, locker.ErrHeld) {
 		t.Errorf("got %v, want ErrUnavailable and not ErrHeld", err)
+	}
+}
+
+// The waits are canceled before their turn, and without a deadline they have no last look.
+func TestLatestLookExplainsAWait(t *testing.T) {
+	servertest.Long(t)
+	t.Parallel()
+	const standbys = 300
+	server := start(t)
+	var attempts atomic.Int32
+	var down atomic.Bool
+	holder, waiter := open(t, server.URL), tap(t, server.URL+"&waiters=1", func(_ *tapped, p []byte) ([]byte, error) {
+		if down.Load() {
+			return nil, &net.OpError{Op: "write", Err: syscall.ECONNRESET}
+		}
+		attempts.Add(int32(bytes.Count(p, []byte("EXECUTE locker_acquire"))))
+		return p, nil
+	})
+	standBy(t, waiter, holder, standbys)
+	servertest.Eventually(t, "the standbys wait", func() bool { return attempts.Load() > 2*standbys })
+	begin := func(key string) (end func() error) {
+		acquire(t, holder, try(key))
+		ctx, cancel := context.WithCancel(t.Context())
+		req := request(key)
+		answered := wait(ctx, waiter, req)
+		servertest.Eventually(t, "the request waits", func() bool { return waiter.AttemptFailed(req.ID) })
+		return func() error {
+			cancel()
+			return servertest.Receive(t, answered).err
+		}
+	}
+	endFirst, endSecond := begin("first"), begin("second")
+
+	const twoLooks = 4 * time.Second // with a margin
+	down.Store(true)
+	time.Sleep(twoLooks)
+	if err := endFirst(); !errors.Is(err, syscall.ECONNRESET) || errors.Is(err, locker.ErrHeld) {
+		t.Errorf("during the outage: got %v, want its cause and not ErrHeld", err)
+	}
+	down.Store(false)
+	time.Sleep(twoLooks)
+	if err := endSecond(); !errors.Is(err, locker.ErrHeld) {
+		t.Errorf("after the outage: got %v, want ErrHeld", err)
+	}
+}
+
+// Each look on a dead connection holds up its request until the session has ended.
+func TestLooksDoNotPileUpOnADeadConnection(t *testing.T) {
+	servertest.Long(t)
+	t.Parallel()
+	const standbys = 100
+	server := start(t)
+	var attempts, swallowed atomic.Int32
+	var killNext atomic.Bool
+	holder, waiter := open(t, server.URL), openDying(t, server.URL+"&waiters=1", func(d *dying, text string) {
+		n := int32(strings.Count(text, "EXECUTE locker_acquire"))
+		attempts.Add(n)
+		isLook := n > 0 && !strings.Contains(text, "EXECUTE locker_wait")
+		if isLook && killNext.Swap(false) {
+			d.dead.Store(true)
+		}
+		if d.dead.Load() {
+			swallowed.Add(n)
+		}
+	})
+	standBy(t, waiter, holder, standbys)
+	servertest.Eventually(t, "the looks have spread out", func() bool { return attempts.Load() > 4*standbys })
+
+	killNext.Store(true)
+	time.Sleep(5 * time.Second)
+	if n := swallowed.Load(); n == 0 || n > standbys/3 {
+		t.Errorf("the dead connection got %d looks, want only the first few", n)
+	}
+}
+
+func TestUnansweredLookHidesNoFailureToConnect(t *testing.T) {
+	servertest.Long(t)
+	t.Parallel()
+	server := start(t)
+	var attempts atomic.Int32
+	looking := make(chan struct{})
+	dieInLook := func(d *dying, text string) {
+		if strings.Contains(text, "EXECUTE locker_acquire") && attempts.Add(1) == 3 { // after "own" and the first try
+			d.dead.Store(true)
+			close(looking)
+		}
+	}
+	dial := func(ctx context.Context, network, addr string) (net.Conn, error) {
+		if attempts.Load() < 2 {
+			conn, err := new(net.Dialer).DialContext(ctx, network, addr)
+			return &dying{Conn: conn, onWrite: dieInLook, closed: make(chan struct{})}, err
+		}
+		select {
+		case <-looking:
+		case <-ctx.Done():
+		}
+		return nil, &net.OpError{Op: "dial", Err: syscall.EHOSTUNREACH}
+	}
+	waiter := openConfig(t, server.URL, locker.Config{Dial: dial})
+	acquire(t, open(t, server.URL), try("k"))
+	acquire(t, waiter, try("own")) // keeps the dead session open
+
+	ctx, cancel := context.WithTimeout(t.Context(), 4*time.Second)
+	defer cancel()
+	if _, err := waiter.Acquire(ctx, request("k")); !errors.Is(err, syscall.EHOSTUNREACH) || errors.Is(err, locker.ErrHeld) {
+		t.Errorf("got %v, want the failure to connect and not ErrHeld", err)
 	}
 }

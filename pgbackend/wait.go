@@ -39,6 +39,8 @@ func (b *Backend) wait(ctx context.Context, r *request) error {
 	queuing, leave := context.WithCancel(untilLastLook)
 	finishLooking := b.lookWhileQueued(ctx, queuing, leave, r)
 	reservation, queued, err := b.pool.ReserveWaiter(queuing, r.need())
+	b.noteCause(queuing, r, err) // a look in flight may outlast the caller
+
 	if lookErr := finishLooking(); !errors.Is(lookErr, locker.ErrHeld) { // a look has got the key, or has failed
 		if err == nil {
 			reservation.Free()

@@ -75,9 +75,9 @@ type tradeoff struct {
 //     as on the other backends. With a goroutine for each renewal, a busy process lost locks.
 //   - A third-party ExtendBatch whose time grows with its size can lose locks that ca08d97 kept, unless a full batch
 //     returns within a seventh of the TTL. It looks like a slow server, on which small batches lose locks.
-//   - After a slow reply or a failed connection, a table's pool logs in again after 6 s of quiet, and not
-//     after a minute as in 5c341d2. That can fail a call with a short deadline, or cost locks if logins are slow.
-//     A fleet that kept its connections after a pause left none for the application.
+//   - For up to 30 s after a slow reply or a failed connection, a table's pool logs in again after 6 s of quiet,
+//     and not after a minute as in 5c341d2. That can fail a call with a short deadline, or cost locks if logins are
+//     slow. A fleet that kept its connections after a pause left none for the application.
 //   - If etcd accepts a connection but never answers the login, Open fails after 7 s to a minute, and not after
 //     dial_timeout as in 5c341d2. That server looks like one that is checking the passwords of a fleet.
 //   - If an etcd token is refused while one member is frozen, the login is repeated every 0.5 s, and not every 0.3 s
@@ -89,6 +89,8 @@ type tradeoff struct {
 //   - Timed waits that queue in a Client inspect their keys, and advisory waiters without a session send up to 2,000
 //     tries a second. With several waits on each of hundreds of advisory keys, that about doubles their cost to the
 //     server. In 5c341d2 they sent nothing, and so could not tell a held key from a free one.
+//   - If a connection dies silently, the advisory waiters whose tries were just then sent on it are held up for about
+//     a TTL. In 5c341d2 a queued waiter sent no tries. One without a reply may have taken the key, so it cannot be ignored.
 var tradeoffs = []tradeoff{
 	{
 		release3, `^permits/wrapped/free=0/`, requests,

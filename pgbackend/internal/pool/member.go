@@ -13,8 +13,10 @@ import (
 	"github.com/locker/locker/pgbackend/internal/wire"
 )
 
+// StallTimeout is how long a session may be silent before it is presumed dead.
+const StallTimeout = 3 * time.Second
+
 const (
-	stallTimeout  = 3 * time.Second        // a session that is silent this long is presumed dead
 	checkInterval = 500 * time.Millisecond // how often a session is checked
 	dialPause     = 100 * time.Millisecond // between a failed connection and the next
 	keepIdle      = 30 * time.Second       // how long an idle session stays in the pool
@@ -131,7 +133,7 @@ func (s *Member) connected(conn *session.Session) {
 	s.Session = conn
 	s.lastUsed = time.Now()
 	if conn.ReadOnly {
-		s.keep = stallTimeout // it soon closes, and the next looks for the primary
+		s.keep = StallTimeout // it soon closes, and the next looks for the primary
 	}
 }
 
@@ -205,7 +207,7 @@ func (s *Member) run(ctx context.Context) {
 }
 
 // stalled reports whether the session has owed a reply for so long that it is presumed dead.
-func (s *Member) stalled() bool { return s.Delay() > stallTimeout }
+func (s *Member) stalled() bool { return s.Delay() > StallTimeout }
 
 // maintain sends the statements that are due, and reports whether the session should stay open.
 //

@@ -68,13 +68,6 @@ func (b *Backend) lookWhileQueued(ctx, queuing context.Context, leave func(), r 
 // look returns ErrHeld if the wait must go on: the key is held, there is no room for a look, or an
 // outage may pass.
 func (b *Backend) look(ctx, queuing context.Context, r *request) error {
-	answered := b.awaitLatestLook(queuing)
-	if queuing.Err() != nil {
-		return locker.ErrHeld
-	}
-	if !answered {
-		b.noteCause(ctx, r, session.ErrNoReply)
-	}
 	err := b.tryWithPlace(ctx, queuing, r)
 	if !mayOutwait(err) {
 		return err
@@ -111,6 +104,13 @@ func (b *Backend) tryWithPlace(ctx, queuing context.Context, r *request) error {
 		defer func() { <-places }()
 	case <-queuing.Done():
 		return locker.ErrHeld
+	}
+	answered := b.awaitLatestLook(queuing)
+	if queuing.Err() != nil {
+		return locker.ErrHeld
+	}
+	if !answered {
+		b.noteCause(ctx, r, session.ErrNoReply)
 	}
 	if !b.hasRoomToLook() {
 		return locker.ErrHeld

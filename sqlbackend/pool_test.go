@@ -247,6 +247,8 @@ func TestOwnedPoolReturnsToItsSize(t *testing.T) {
 	servertest.Eventually(t, "the watchdog has asked about the stall", func() bool {
 		return d.count(t, "pg_stat_activity WHERE application_name = 'locks' AND query LIKE '%probe */%'") > 0
 	})
+	// A statement that ended just before the probe's reading would be taken for lost, with its connection.
+	servertest.Eventually(t, "the probe has ended", func() bool { return db.Stats().Idle > 0 })
 	unlock()
 	for range size {
 		check(t, servertest.Receive(t, inspected))

@@ -213,7 +213,7 @@ func (b *Backend) obtain(ctx context.Context, r *request) error {
 	}
 }
 
-// foundHeld reports whether the latest that r has learned is that its key is held.
+// foundHeld reports whether r's latest result is ErrHeld.
 func (b *Backend) foundHeld(r *request) bool {
 	b.mu.Lock()
 	defer b.mu.Unlock()

@@ -65,15 +65,15 @@ func (b *Backend) lookWhileQueued(ctx, queuing context.Context, leave func(), r 
 	}
 }
 
-// look returns ErrHeld if the wait must go on: the key is held, there is no room for a look, or an
-// outage may pass.
+// look tries the key once. It returns ErrHeld if the wait must go on: the key is held, there is no room
+// for a look, or an outage may pass.
 func (b *Backend) look(ctx, queuing context.Context, r *request) error {
 	err := b.tryWithPlace(ctx, queuing, r)
 	if !mayOutwait(err) {
 		return err
 	}
-	// Until it is undone, the attempt may hold the key. That may take as long as the request queues,
-	// and then as long as for any other attempt.
+	// Until it is undone, the attempt may hold the key. The limit of awaitUndo starts only when the
+	// request leaves the queue.
 	if r.grant != nil {
 		_ = await(queuing, r.grant.ended) // awaitUndo checks it
 	}

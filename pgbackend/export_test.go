@@ -1,6 +1,11 @@
 package pgbackend
 
-import "github.com/locker/locker/internal/clock"
+import (
+	"context"
+
+	"github.com/locker/locker/internal/backend/outage"
+	"github.com/locker/locker/internal/clock"
+)
 
 // SetClock replaces the clock by which leases start and expire.
 func (b *Backend) SetClock(c clock.Clock) {
@@ -33,4 +38,13 @@ func (b *Backend) AttemptFailed(id string) bool {
 	defer b.mu.Unlock()
 	r := b.requests[id]
 	return r != nil && r.err != nil
+}
+
+// InKnownOutage reports whether a new call would make only one attempt.
+func (b *Backend) InKnownOutage(ctx context.Context) (known bool) {
+	_ = b.outages.Do(ctx, func(ctx context.Context) error {
+		known = outage.Known(ctx)
+		return nil
+	})
+	return known
 }

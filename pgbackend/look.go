@@ -106,14 +106,11 @@ func (b *Backend) tryWithPlace(ctx, queuing context.Context, r *request) error {
 		return locker.ErrHeld
 	}
 	answered := b.awaitLatestLook(queuing)
-	if queuing.Err() != nil {
+	if queuing.Err() != nil || !b.hasRoomToLook() {
 		return locker.ErrHeld
 	}
-	if !answered {
+	if !answered { // until a look or a round has a conclusive result
 		b.noteCause(ctx, r, session.ErrNoReply)
-	}
-	if !b.hasRoomToLook() {
-		return locker.ErrHeld
 	}
 	began, done := time.Now(), make(chan struct{})
 	b.mu.Lock()

@@ -32,3 +32,14 @@ func TestLookThatQueuedForAPlaceAwaitsTheLatest(t *testing.T) {
 		}
 	})
 }
+
+// The unanswered look may be on the only dead connection. Without a look of its own, the request would not find out.
+func TestRequestWithoutRoomToLookKeepsItsCause(t *testing.T) {
+	faketime.Test(t, func(t *testing.T) {
+		b := &Backend{looks: newLookPlaces(), latestLook: make(chan struct{})}
+		r := &request{err: locker.ErrHeld}
+		if err := b.look(t.Context(), t.Context(), r); !errors.Is(err, locker.ErrHeld) || !errors.Is(r.err, locker.ErrHeld) {
+			t.Errorf("got %v with the cause %v, want ErrHeld for both", err, r.err)
+		}
+	})
+}

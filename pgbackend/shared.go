@@ -107,6 +107,7 @@ func (b *Backend) awaitRounds(
 			}
 			return reply
 		}
+		b.noteCause(ctx, r, r.held()) // replaces the error of a failed look
 		reply = again(reservation.SQL.Resume(r.key) + reservation.WaitPrefix(r.key, query.Exclusive, maxWait))
 	}
 }

@@ -23,6 +23,10 @@ const (
 	aftermath = 16
 	// maxRefusals is in how many of those seconds the neighbor may find the server full, including the pause.
 	maxRefusals = 11
+	// A renewal that ends slowRenewal after it was due shows that the trouble is not over. A fleet may keep
+	// its extra connections for giveBack after that.
+	slowRenewal = 250 * time.Millisecond
+	giveBack    = 8 * time.Second
 )
 
 // A fleetServer asks for a password, and has its default limit on connections.
@@ -61,6 +65,8 @@ type fleet struct {
 	net   *network
 	dials atomic.Int64 // that have reached the server
 	locks [fleetSize][locksPerClient]*locker.Lock
+
+	lastSlow atomic.Pointer[time.Time] // the end of the latest slow renewal, or nil
 }
 
 func playFleet(t *testing.T, server fleetServer) {
@@ -98,6 +104,12 @@ func (f *fleet) dial(ctx context.Context, network, addr string) (net.Conn, error
 	return conn, err
 }
 
+func (f *fleet) noteSlowRenewal(_ context.Context, e locker.Event) {
+	if e.Kind == locker.EventRenew && e.Late+e.Duration >= slowRenewal {
+		f.lastSlow.Store(new(time.Now()))
+	}
+}
+
 // start opens a Client, and takes its locks over one renewal interval, so that each falls due alone.
 func (f *fleet) start(t *testing.T, i int) error {
 	t.Helper()
@@ -106,7 +118,7 @@ func (f *fleet) start(t *testing.T, i int) error {
 		return err
 	}
 	t.Cleanup(func() { _ = l.Close() })
-	client, err := locker.New(l)
+	client, err := locker.New(l, locker.WithObserver(f.noteSlowRenewal))
 	if err != nil {
 		return err
 	}
@@ -133,10 +145,21 @@ func (f *fleet) watch(t *testing.T, event func()) {
 		}
 	}
 	logins, conns := f.logins()-before, 0
+	f.awaitGiveBack(t)
 	f.net.each(anyAddress, func(*link) { conns++ })
 	wantAtMost(t, "logins", logins, fleetSize*f.maxLogins)
 	wantAtMost(t, "connections that stay open", conns, fleetSize*f.maxConns)
 	wantAtMost(t, "refused logins of the neighbor", refusals, maxRefusals)
+}
+
+// awaitGiveBack allows for trouble that has outlasted the event: PostgreSQL can take seconds over the
+// logins that a pause has held back. It waits only once, so that lasting trouble excuses nothing.
+func (f *fleet) awaitGiveBack(t *testing.T) {
+	t.Helper()
+	if last := f.lastSlow.Load(); last != nil && time.Since(*last) < giveBack {
+		t.Logf("a renewal was still slow %v ago", time.Since(*last))
+		time.Sleep(giveBack - time.Since(*last))
+	}
 }
 
 func wantAtMost(t *testing.T, what string, got, limit int) {

@@ -38,7 +38,7 @@ type fleetServer struct {
 	logins func() int
 
 	maxLogins int // for each Client and event
-	maxConns  int // for each Client, after the aftermath
+	maxConns  int // for each Client, after awaitGiveBack
 	// restartFrees means that locks end with their connections.
 	restartFrees bool
 }
@@ -144,8 +144,8 @@ func (f *fleet) watch(t *testing.T, event func()) {
 			refusals++
 		}
 	}
-	logins, conns := f.logins()-before, 0
 	f.awaitGiveBack(t)
+	logins, conns := f.logins()-before, 0
 	f.net.each(anyAddress, func(*link) { conns++ })
 	wantAtMost(t, "logins", logins, fleetSize*f.maxLogins)
 	wantAtMost(t, "connections that stay open", conns, fleetSize*f.maxConns)
@@ -153,7 +153,7 @@ func (f *fleet) watch(t *testing.T, event func()) {
 }
 
 // awaitGiveBack allows for trouble that has outlasted the event: PostgreSQL can take seconds over the
-// logins that a pause has held back. It waits only once, so that lasting trouble excuses nothing.
+// logins that a pause has held back. It waits at most giveBack, so a fleet that never recovers still fails.
 func (f *fleet) awaitGiveBack(t *testing.T) {
 	t.Helper()
 	if last := f.lastSlow.Load(); last != nil && time.Since(*last) < giveBack {

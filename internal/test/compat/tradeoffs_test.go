@@ -91,8 +91,9 @@ type tradeoff struct {
 //     server. In 5c341d2 they sent nothing, and so could not tell a held key from a free one.
 //   - If a connection dies silently, the advisory waiters whose tries were just then sent on it are held up for about
 //     a TTL. In 5c341d2 a queued waiter sent no tries. One without a reply may have taken the key, so it cannot be ignored.
-//   - For about a second after an outage, a queued advisory wait that runs out can return ErrUnavailable from its
-//     latest try. In 5c341d2 it returned the ErrHeld from before the outage, however old that was.
+//   - After an outage, a queued advisory wait that runs out can return ErrUnavailable until its next try is answered.
+//     That takes about a second, or longer with thousands of waiters. In 5c341d2 it returned the ErrHeld from before
+//     the outage, however old that was.
 var tradeoffs = []tradeoff{
 	{
 		release3, `^permits/wrapped/free=0/`, requests,

@@ -23,10 +23,6 @@ const (
 	aftermath = 16
 	// maxRefusals is in how many of those seconds the neighbor may find the server full, including the pause.
 	maxRefusals = 11
-	// A renewal that ends slowRenewal after it was due shows that the trouble is not over. A fleet may keep
-	// its extra connections for giveBack after that.
-	slowRenewal = 250 * time.Millisecond
-	giveBack    = 8 * time.Second
 )
 
 // A fleetServer asks for a password, and has its default limit on connections.
@@ -38,7 +34,7 @@ type fleetServer struct {
 	logins func() int
 
 	maxLogins int // for each Client and event
-	maxConns  int // for each Client, after awaitGiveBack
+	maxConns  int // for each Client, after the aftermath
 	// restartFrees means that locks end with their connections.
 	restartFrees bool
 }
@@ -65,8 +61,6 @@ type fleet struct {
 	net   *network
 	dials atomic.Int64 // that have reached the server
 	locks [fleetSize][locksPerClient]*locker.Lock
-
-	lastSlow atomic.Pointer[time.Time] // the end of the latest slow renewal, or nil
 }
 
 func playFleet(t *testing.T, server fleetServer) {
@@ -104,12 +98,6 @@ func (f *fleet) dial(ctx context.Context, network, addr string) (net.Conn, error
 	return conn, err
 }
 
-func (f *fleet) noteSlowRenewal(_ context.Context, e locker.Event) {
-	if e.Kind == locker.EventRenew && e.Late+e.Duration >= slowRenewal {
-		f.lastSlow.Store(new(time.Now()))
-	}
-}
-
 // start opens a Client, and takes its locks over one renewal interval, so that each falls due alone.
 func (f *fleet) start(t *testing.T, i int) error {
 	t.Helper()
@@ -118,7 +106,7 @@ func (f *fleet) start(t *testing.T, i int) error {
 		return err
 	}
 	t.Cleanup(func() { _ = l.Close() })
-	client, err := locker.New(l, locker.WithObserver(f.noteSlowRenewal))
+	client, err := locker.New(l)
 	if err != nil {
 		return err
 	}
@@ -144,22 +132,11 @@ func (f *fleet) watch(t *testing.T, event func()) {
 			refusals++
 		}
 	}
-	f.awaitGiveBack(t)
 	logins, conns := f.logins()-before, 0
 	f.net.each(anyAddress, func(*link) { conns++ })
 	wantAtMost(t, "logins", logins, fleetSize*f.maxLogins)
 	wantAtMost(t, "connections that stay open", conns, fleetSize*f.maxConns)
 	wantAtMost(t, "refused logins of the neighbor", refusals, maxRefusals)
-}
-
-// awaitGiveBack allows for trouble that has outlasted the event: PostgreSQL can take seconds over the
-// logins that a pause has held back. It waits at most giveBack, so a fleet that never recovers still fails.
-func (f *fleet) awaitGiveBack(t *testing.T) {
-	t.Helper()
-	if last := f.lastSlow.Load(); last != nil && time.Since(*last) < giveBack {
-		t.Logf("a renewal was still slow %v ago", time.Since(*last))
-		time.Sleep(giveBack - time.Since(*last))
-	}
 }
 
 func wantAtMost(t *testing.T, what string, got, limit int) {

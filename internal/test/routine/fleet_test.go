@@ -43,17 +43,34 @@ type fleetServer struct {
 func TestFleet(t *testing.T) {
 	servertest.Long(t)
 	logging.Disable() // go-redis reports every failed connection
-	var running sync.WaitGroup
-	play := func(name string, start func(*testing.T) fleetServer) {
-		running.Go(func() { t.Run(name, func(t *testing.T) { playFleet(t, start(t)) }) })
+	playTogether(t, map[string]func(*testing.T) fleetServer{
+		"redis":          redisForFleet,
+		"advisory":       advisoryForFleet,
+		"postgres-table": postgresTableForFleet,
+		"mariadb-table":  mariaDBForFleet,
+	})
+	t.Run("etcd", func(t *testing.T) { playFleet(t, etcdForFleet(t, false), func() {}) })
+	t.Run("etcd-own-client", func(t *testing.T) { playFleet(t, etcdForFleet(t, true), func() {}) })
+}
+
+// playTogether restarts no server until all fleets are through their pause. A restart keeps the processors
+// busy, so the other fleets would open connections just as those are counted.
+func playTogether(t *testing.T, servers map[string]func(*testing.T) fleetServer) {
+	t.Helper()
+	var running, pausing sync.WaitGroup
+	pausing.Add(len(servers))
+	for name, start := range servers {
+		done := sync.OnceFunc(pausing.Done)
+		awaitOthers := func() {
+			done()
+			pausing.Wait()
+		}
+		running.Go(func() {
+			defer done() // if the subtest ends early, or is not selected
+			t.Run(name, func(t *testing.T) { playFleet(t, start(t), awaitOthers) })
+		})
 	}
-	play("redis", redisForFleet)
-	play("advisory", advisoryForFleet)
-	play("postgres-table", postgresTableForFleet)
-	play("mariadb-table", mariaDBForFleet)
 	running.Wait()
-	t.Run("etcd", func(t *testing.T) { playFleet(t, etcdForFleet(t, false)) })
-	t.Run("etcd-own-client", func(t *testing.T) { playFleet(t, etcdForFleet(t, true)) })
 }
 
 type fleet struct {
@@ -63,7 +80,7 @@ type fleet struct {
 	locks [fleetSize][locksPerClient]*locker.Lock
 }
 
-func playFleet(t *testing.T, server fleetServer) {
+func playFleet(t *testing.T, server fleetServer, beforeRestart func()) {
 	t.Helper()
 	f := &fleet{fleetServer: server, net: newNetwork(t, &deployment{})}
 	if f.logins == nil {
@@ -82,6 +99,7 @@ func playFleet(t *testing.T, server fleetServer) {
 		f.watch(t, func() { f.net.pause(fleetPause) })
 		f.wantAllHeld(t)
 	})
+	beforeRestart()
 	t.Run("restart", func(t *testing.T) {
 		f.watch(t, func() { servertest.Must(t, f.restart()) })
 		if !f.restartFrees {

@@ -40,22 +40,12 @@ func (b *Backend) Acquire(ctx context.Context, req locker.Request) (lease locker
 		case !a.wrote: // so the caller has nothing to withdraw
 			err = backend.Refused(err)
 		case errors.Is(err, locker.ErrRefused):
-			err = afterWrite{err}
+			err = backend.AfterWrite(err)
 		}
 		return err
 	})
 	return lease, err
 }
-
-// afterWrite is an error that no longer matches ErrRefused. The store refused the last request, but an
-// earlier one may have taken effect.
-type afterWrite struct{ error }
-
-func (e afterWrite) Is(target error) bool {
-	return target != locker.ErrRefused && errors.Is(e.error, target)
-}
-
-func (e afterWrite) As(target any) bool { return errors.As(e.error, target) }
 
 // acquisition is the state of one Acquire.
 type acquisition struct {

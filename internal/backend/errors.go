@@ -49,6 +49,18 @@ type refusal struct{ error }
 
 func (r refusal) Unwrap() []error { return []error{r.error, locker.ErrRefused} }
 
+// AfterWrite returns an error that matches all that err does, except for [locker.ErrRefused]. It is for a
+// call whose last request was refused, although an earlier one may have taken effect.
+func AfterWrite(err error) error { return afterWrite{err} }
+
+type afterWrite struct{ error }
+
+func (e afterWrite) Is(target error) bool {
+	return target != locker.ErrRefused && errors.Is(e.error, target)
+}
+
+func (e afterWrite) As(target any) bool { return errors.As(e.error, target) }
+
 // Setup returns an error with err's message for which [NeedsSetup] is true.
 func Setup(err error) error { return setup{err} }
 

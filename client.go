@@ -46,6 +46,8 @@ type Client struct {
 	attaching     context.Context    // done once Close has begun or Shutdown has timed out
 	stopAttaching context.CancelFunc // of attaching; called under mu
 
+	lockCount atomic.Int64 // len(locks), so that renewals need not wait for mu
+
 	mu      sync.Mutex
 	locks   map[*Lock]struct{} // locks that are held or not yet cleaned up
 	work    sync.WaitGroup     // what Close waits for: calls, locks and cleanups
@@ -118,6 +120,7 @@ func (c *Client) keep(l *Lock) error {
 		return ErrClosed
 	}
 	c.locks[l] = struct{}{}
+	c.lockCount.Store(int64(len(c.locks)))
 	c.work.Add(1)
 	return nil
 }
@@ -138,6 +141,7 @@ func (c *Client) findLock(key string, token uint64) *Lock {
 func (c *Client) drop(l *Lock) {
 	c.mu.Lock()
 	delete(c.locks, l)
+	c.lockCount.Store(int64(len(c.locks)))
 	c.mu.Unlock()
 	c.work.Done()
 }

@@ -4,10 +4,12 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"sync/atomic"
 	"time"
 
 	"github.com/locker/locker/internal/clock"
+	"github.com/locker/locker/internal/hint"
 	"github.com/locker/locker/internal/renewal"
 )
 
@@ -17,6 +19,10 @@ const renewalsPerTTL = 3
 
 // maxReporting bounds the goroutines that a blocked observer or logger can accumulate.
 const maxReporting = 1024
+
+// fewLocks is the most locks for [hint.WithFewLocks]. On a slow table, a Client with a hundred
+// would lose some if their renewals waited for a connection.
+const fewLocks = 32
 
 // renewalStatus records how a Lock's renewals have gone.
 type renewalStatus struct {
@@ -99,7 +105,7 @@ func (r *renewer) send(req *renewal.Request[*Lock]) renewalAttempt {
 	}
 
 	ctx, cancel := context.WithDeadline(req.Context, lastDeadline)
-	r.extend(ctx, leases, sent)
+	r.extend(r.hintFewLocks(ctx, req, sent), leases, sent)
 	call.after = r.client.clock.Now()
 	call.interrupted = ctx.Err()
 	cancel()
@@ -119,6 +125,15 @@ func (r *renewer) send(req *renewal.Request[*Lock]) renewalAttempt {
 	r.Finish(req, results) // first, so that a slow observer or logger does not hold up renewals
 	r.report(ctx, req, sent, call)
 	return attempts[0]
+}
+
+// hintFewLocks adds [hint.WithFewLocks] to the context of a request to which it applies.
+func (r *renewer) hintFewLocks(ctx context.Context, req *renewal.Request[*Lock], sent []*renewalAttempt) context.Context {
+	if !req.IsScheduled() || len(sent) == 0 || r.client.lockCount.Load() > fewLocks {
+		return ctx
+	}
+	first := slices.MinFunc(sent, func(a, b *renewalAttempt) int { return a.deadline.Compare(b.deadline) })
+	return hint.WithFewLocks(ctx, first.deadline)
 }
 
 // extend calls the backend and stores each lease's result in its attempt.

@@ -10,6 +10,7 @@ import (
 type (
 	backlogKey    struct{}
 	callerKey     struct{}
+	fewLocksKey   struct{}
 	overdueKey    struct{}
 	persistentKey struct{}
 	pollKey       struct{}
@@ -42,6 +43,18 @@ func Caller(ctx context.Context) context.Context {
 		return caller
 	}
 	return ctx
+}
+
+// WithFewLocks returns a context for a scheduled renewal of a Client whose locks are few enough for one
+// connection, even to a slow server. The time is the earliest deadline of the renewal's locks.
+func WithFewLocks(ctx context.Context, firstDeadline time.Time) context.Context {
+	return context.WithValue(ctx, fewLocksKey{}, firstDeadline)
+}
+
+// FewLocks returns the time that was given to [WithFewLocks], if any.
+func FewLocks(ctx context.Context) (firstDeadline time.Time, ok bool) {
+	firstDeadline, ok = ctx.Value(fewLocksKey{}).(time.Time)
+	return firstDeadline, ok
 }
 
 // MarkOverdue marks the context of a withdrawal that has outlasted the release timeout. A Client sends

@@ -203,8 +203,8 @@ func (s *store) setUp(ctx context.Context) (settings, error) {
 	return server, err
 }
 
-// setUpGroups says which statements can be shared. A member's name is its key. So a statement writes no
-// row twice, and every process locks rows in the same order.
+// setUpGroups says which statements can be shared. Except for renewals, which wait for no row, a member's
+// name is its key. So those statements write no row twice, and lock rows in the same order in every process.
 func (s *store) setUpGroups() {
 	s.grantGroups = pool.NewGrouper(s.pool, pool.Rules[backend.Grant, grantReply]{
 		Priority: pool.Reading, MustWait: s.pool.Busy, Send: s.sendGrantGroup, Undo: s.undoGrants,
@@ -217,6 +217,9 @@ func (s *store) setUpGroups() {
 	})
 	s.releaseGroups = pool.NewGrouper(s.pool, pool.Rules[write, struct{}]{
 		Priority: pool.Writing, MustWait: s.sharesWrites, Send: s.sendReleaseGroup,
+	})
+	s.renewalGroups = pool.NewGrouper(s.pool, pool.Rules[renewalBatch, []casbackend.Version]{
+		Priority: pool.Renewing, MustWait: s.sharesRenewals, Await: s.pool.AwaitReuse, Send: s.sendRenewalGroup,
 	})
 }
 

@@ -5,6 +5,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/locker/locker/casbackend"
 	"github.com/locker/locker/sqlbackend/internal/pool"
 )
 
@@ -15,7 +16,7 @@ const MaxGroup = pool.MaxGroup
 const SlowConnect = pool.SlowConnect
 
 // GroupCounts counts the requests that have shared a statement with another.
-type GroupCounts struct{ Grants, Releases atomic.Int64 }
+type GroupCounts struct{ Grants, Releases, Renewals atomic.Int64 }
 
 // CountGroups must be called before the Backend is used.
 func (b *Backend) CountGroups(counts *GroupCounts) {
@@ -23,6 +24,7 @@ func (b *Backend) CountGroups(counts *GroupCounts) {
 	countShared(b.store.readGroups.Rig(), &counts.Grants)
 	countShared(b.store.insertGroups.Rig(), &counts.Grants)
 	countShared(b.store.releaseGroups.Rig(), &counts.Releases)
+	countShared(b.store.renewalGroups.Rig(), &counts.Renewals)
 }
 
 func countShared[Request, Reply any](rules *pool.Rules[Request, Reply], shared *atomic.Int64) {
@@ -68,6 +70,19 @@ func (b *Backend) LoseReleaseReply(meanwhile func()) {
 	}
 }
 
+// LoseRenewalReply is like LoseReleaseReply for the next group of renewals.
+func (b *Backend) LoseRenewalReply(meanwhile func()) {
+	var lost atomic.Bool
+	b.store.renewalGroups.Rig().Send = func(c pool.Session, batches []renewalBatch) (map[string][]casbackend.Version, error) {
+		versions, err := b.store.sendRenewalGroup(c, batches)
+		if lost.Swap(true) {
+			return versions, err
+		}
+		meanwhile()
+		return nil, io.ErrUnexpectedEOF
+	}
+}
+
 // SetReplyTime pretends that the latest statement took so long.
 func (b *Backend) SetReplyTime(took time.Duration) { b.store.pool.Rig().SetReplyTime(took) }
 
@@ -90,13 +105,17 @@ func (b *Backend) TakePlaces() (free func()) {
 // TakePlace leaves statements one place less until free is called.
 func (b *Backend) TakePlace() (free func()) { return b.store.pool.Rig().TakePlace() }
 
+// BeginLogin pretends that a login is under way until end is called.
+func (b *Backend) BeginLogin() (end func()) { return b.store.pool.Rig().BeginLogin() }
+
 // Waiting returns the number of statements that wait for a place.
 func (b *Backend) Waiting() int { return b.store.pool.Rig().Waiting() }
 
 // Gathered returns the number of requests in the groups that others can still join.
 func (b *Backend) Gathered() int {
 	s := b.store
-	return s.grantGroups.Gathered() + s.releaseGroups.Gathered() + s.readGroups.Gathered() + s.insertGroups.Gathered()
+	return s.grantGroups.Gathered() + s.releaseGroups.Gathered() + s.readGroups.Gathered() + s.insertGroups.Gathered() +
+		s.renewalGroups.Gathered()
 }
 
 // DropIdle makes the next statement open a connection.

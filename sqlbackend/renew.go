@@ -4,38 +4,57 @@ import (
 	"context"
 	"crypto/rand"
 	"database/sql"
+	"errors"
 	"slices"
 	"strings"
 
+	"github.com/locker/locker"
 	"github.com/locker/locker/casbackend"
+	"github.com/locker/locker/internal/backend"
 	"github.com/locker/locker/sqlbackend/internal/pool"
 )
 
 func (s *store) Renew(ctx context.Context, entries []casbackend.Entry) ([]casbackend.Version, error) {
 	entries = slices.Clone(entries)
-	versions, err := trusted(ctx, s, pool.Renewing, func(c pool.Session) ([]casbackend.Version, error) {
-		version := casbackend.Version(rand.Text())
-		rows, err := s.sendRenewal(c, version, entries)
-		versions := make([]casbackend.Version, len(entries))
-		switch {
-		case err != nil || rows == 0:
-			return versions, err
-		case rows == int64(len(entries)):
-			return slices.Repeat([]casbackend.Version{version}, len(entries)), nil
-		}
-		// MySQL has no RETURNING, so read which rows were written.
-		keys := paddedKeys(entries)
-		stored, err := queryEntries(c, s.sql.read(len(keys)), keys...)
-		for i, e := range entries {
-			if slices.ContainsFunc(stored, func(got casbackend.Entry) bool {
-				return got.Version == version && sameLease(got, e)
-			}) {
-				versions[i] = version
-			}
-		}
-		return versions, err
+	versions, groupErr := s.renewInGroup(ctx, entries)
+	if groupErr == nil {
+		return versions, nil
+	}
+	versions, err := pool.Run(ctx, s.pool, pool.Renewing, func(c pool.Session) ([]casbackend.Version, error) {
+		return s.renewOn(c, entries)
 	})
-	return versions, s.explain(err)
+	err = s.explain(err)
+	if errors.Is(err, locker.ErrRefused) && errors.Is(groupErr, pool.ErrInDoubt) {
+		err = backend.AfterWrite(err)
+	}
+	return versions, err
+}
+
+// renewOn is Renew on one connection.
+func (s *store) renewOn(c pool.Session, entries []casbackend.Entry) ([]casbackend.Version, error) {
+	if err := verify(c, s.sql.before...); err != nil {
+		return nil, err
+	}
+	version := casbackend.Version(rand.Text())
+	rows, err := s.sendRenewal(c, version, entries)
+	versions := make([]casbackend.Version, len(entries))
+	switch {
+	case err != nil || rows == 0:
+		return versions, err
+	case rows == int64(len(entries)):
+		return slices.Repeat([]casbackend.Version{version}, len(entries)), nil
+	}
+	// MySQL has no RETURNING, so read which rows were written.
+	keys := paddedKeys(entries)
+	stored, err := queryEntries(c, s.sql.read(len(keys)), keys...)
+	for i, e := range entries {
+		if slices.ContainsFunc(stored, func(got casbackend.Entry) bool {
+			return got.Version == version && sameLease(got, e)
+		}) {
+			versions[i] = version
+		}
+	}
+	return versions, err
 }
 
 // sameLease reports whether two entries are of one lease, whatever their versions.

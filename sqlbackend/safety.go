@@ -59,6 +59,8 @@ package sqlbackend
 //     lease after a renewal: a transfer or a safe revocation changes the ID, and a later grant has a
 //     greater token. On MySQL and MariaDB the group writes all of its rows or none, so that its row count
 //     gives each member a true result. Checks: TestGroups, TestSharedStatements, TestPostgres.
+//   - A group of renewals is one batch, and gives each member the results of its own leases. Checks:
+//     TestRenewalGroups.
 //   - On MySQL and MariaDB, a group of reads gives each member its own row, or else the floor. Checks:
 //     TestSharedStatements.
 //   - On MariaDB, a group of inserts writes nothing if one of its rows exists, or if the floor has

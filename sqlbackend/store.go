@@ -38,6 +38,7 @@ type store struct {
 	releaseGroups *pool.Grouper[write, struct{}]
 	readGroups    *pool.Grouper[string, casbackend.Entry]
 	insertGroups  *pool.Grouper[write, struct{}]
+	renewalGroups *pool.Grouper[renewalBatch, []casbackend.Version]
 }
 
 var (

@@ -17,7 +17,7 @@
 //	no connection could be made       no              none; connect redials only after a timeout
 //	the caller has left               unknown         none
 //	any other                         see dberr       none
-//	any, in a Grouper                 see ErrInDoubt  none; each member goes on by itself
+//	any, in a Grouper                 see ErrInDoubt  none; each member's caller decides
 //
 // A read-only server or an unfit session spoils a connection without any effect. If the connection broke,
 // the watchdog gave it up, or a wait for a standby was canceled, the effect is unknown.

@@ -35,8 +35,10 @@ var (
 // Rules says when and how one kind of statement is shared.
 type Rules[Request, Reply any] struct {
 	Priority Priority
-	// MustWait reports whether a statement would have to wait for a place, and should do so in a group.
+	// MustWait reports whether a statement would have to wait for a connection, and should do so in a group.
 	MustWait func() bool
+	// Await delays a new group, which gathers members meanwhile. It may be nil.
+	Await func(context.Context)
 	// Limit returns how many members a group may have now. If it is nil, the limit is MaxGroup.
 	Limit func() int
 	// Send executes one statement for requests sorted by name. It returns the replies by name, and may
@@ -109,6 +111,16 @@ func (g *Grouper[Request, Reply]) Do(ctx context.Context, name string, request R
 		return none, ErrAlone
 	}
 	return reply, nil
+}
+
+// Gathered returns the size of the group that requests can still join.
+func (g *Grouper[Request, Reply]) Gathered() int {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	if g.gathering == nil {
+		return 0
+	}
+	return len(g.gathering.members)
 }
 
 // join adds a request to the gathering group, or to a new one. It returns nil if that group already
@@ -184,6 +196,12 @@ func (g *Grouper[Request, Reply]) run(ctx context.Context, next *group[Request, 
 	defer close(next.done)
 	defer g.seal(next) // in case there was no connection
 	defer next.cancel()
+	if g.rules.Await != nil {
+		g.rules.Await(ctx)
+	}
+	if ctx.Err() != nil { // take would still return a free place
+		return
+	}
 	place, free, err := g.pool.take(ctx, g.rules.Priority)
 	if err != nil {
 		return

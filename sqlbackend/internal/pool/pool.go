@@ -50,6 +50,7 @@ type Pool struct {
 	followsDefault atomic.Bool  // see stopWaitingForStandby
 	maySetLevel    atomic.Bool  // see atReadCommitted
 	hasConnected   atomic.Bool  // see connect
+	connecting     atomic.Int32 // see Growing
 	borrowing      sync.Mutex   // see borrowOpen
 	shortage       shortage     // see Blame
 	replyTime      atomic.Int64 // how long the latest successful statement took; see pingTime
@@ -58,6 +59,7 @@ type Pool struct {
 	sent     map[*flight]time.Time // when each was sent, or last seen on the server
 	suspect  chan struct{}         // wakes the watchdog
 	troubled chan struct{}         // wakes shrink
+	changed  chan struct{}         // closed by noteChange; nil if nobody has waited since
 }
 
 // flight is a statement that awaits its reply.
@@ -223,32 +225,10 @@ func tryInPlace[T any](ctx context.Context, p *Pool, place int, free func(), sen
 	done := make(chan error, 1)
 	started := p.gate.Go(func(lifetime context.Context) {
 		defer free()
-		detached, abort := context.WithCancelCause(context.WithoutCancel(ctx))
-		defer abort(nil)
-		defer context.AfterFunc(lifetime, func() { abort(locker.ErrClosed) })()
-		conn, err := p.connect(detached)
-		if err != nil {
-			p.noteTrouble()
-			done <- err
-			return
-		}
-		callerWaits := decided.CompareAndSwap(false, true)
-		if callerWaits {
-			f := &flight{tag: p.tagFor(conn, place), sent: time.Now(), abort: abort}
-			untrack := p.track(f)
-			result, err = send(Session{ctx: detached, conn: conn, tag: f.tag})
-			untrack()
-			if err == nil { // even if the caller has left: the outage's probe may still be connecting
-				outage.Note(ctx, f.sent, nil)
-				p.noteReplyTime(time.Since(f.sent))
-				p.noteIfSlow(conn, f.sent)
-			}
-		}
-		if err != nil && detached.Err() != nil {
-			err = context.Cause(detached) // from the watchdog or Close
-		}
-		p.release(conn, err)
-		done <- err
+		done <- p.connectAndSend(ctx, lifetime, place, &decided, func(c Session) (err error) {
+			result, err = send(c)
+			return err
+		})
 	})
 	if !started {
 		free()
@@ -261,6 +241,36 @@ func tryInPlace[T any](ctx context.Context, p *Pool, place int, free func(), sen
 		sent = decided.Swap(true) // if send has not been called, it now never will be
 		return zero, sent, ctx.Err()
 	}
+}
+
+// connectAndSend is the part of tryInPlace that can outlast its caller. It calls send only if it is the first
+// to set decided.
+func (p *Pool) connectAndSend(ctx, lifetime context.Context, place int, decided *atomic.Bool, send func(Session) error) error {
+	detached, abort := context.WithCancelCause(context.WithoutCancel(ctx))
+	defer abort(nil)
+	defer context.AfterFunc(lifetime, func() { abort(locker.ErrClosed) })()
+	conn, err := p.connect(detached)
+	if err != nil {
+		p.noteTrouble()
+		return err
+	}
+	callerWaits := decided.CompareAndSwap(false, true)
+	if callerWaits {
+		f := &flight{tag: p.tagFor(conn, place), sent: time.Now(), abort: abort}
+		untrack := p.track(f)
+		err = send(Session{ctx: detached, conn: conn, tag: f.tag})
+		untrack()
+		if err == nil { // even if the caller has left: the outage's probe may still be connecting
+			outage.Note(ctx, f.sent, nil)
+			p.noteReplyTime(time.Since(f.sent))
+			p.noteIfSlow(conn, f.sent)
+		}
+	}
+	if err != nil && detached.Err() != nil {
+		err = context.Cause(detached) // from the watchdog or Close
+	}
+	p.release(conn, err)
+	return err
 }
 
 func (p *Pool) noteReplyTime(took time.Duration) {
@@ -317,9 +327,11 @@ func (p *Pool) take(ctx context.Context, priority Priority) (place int, free fun
 		leave()
 		return 0, nil, err
 	}
+	p.noteChange()
 	free = func() {
 		p.places.put(place)
 		leave()
+		p.noteChange()
 	}
 	return place, free, nil
 }
@@ -341,10 +353,13 @@ func spoilsConnection(err error) bool {
 	return kind == sqlerr.Disconnected || kind == sqlerr.ReadOnly || dberr.IsUnfit(err)
 }
 
+// controlsIdle reports whether the idle connections are all in db, and have no other user.
+func (p *Pool) controlsIdle() bool { return p.owned && !p.hidden.likely() }
+
 // dropIdle makes later statements use new connections, unless the pool is the application's. It leaves
 // a hiddenPool alone too, whose other users would lack the connections that db kept idle.
 func (p *Pool) dropIdle() {
-	if p.owned && !p.hidden.likely() {
+	if p.controlsIdle() {
 		p.closeIdleBeyond(0)
 	}
 }

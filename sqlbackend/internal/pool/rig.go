@@ -30,6 +30,9 @@ func (r Rig) TakePlace() (free func()) {
 	return free
 }
 
+// BeginLogin pretends that a login is under way until end is called.
+func (r Rig) BeginLogin() (end func()) { return r.pool.beginConnecting() }
+
 // Waiting returns the number of statements that wait for a place.
 func (r Rig) Waiting() (n int) {
 	places := r.pool.places
@@ -43,13 +46,3 @@ func (r Rig) Waiting() (n int) {
 
 // Rig is for tests only, which may change the rules while no request is running.
 func (g *Grouper[Request, Reply]) Rig() *Rules[Request, Reply] { return &g.rules }
-
-// Gathered is for tests only. It returns the size of the group that requests can still join.
-func (g *Grouper[Request, Reply]) Gathered() int {
-	g.mu.Lock()
-	defer g.mu.Unlock()
-	if g.gathering == nil {
-		return 0
-	}
-	return len(g.gathering.members)
-}

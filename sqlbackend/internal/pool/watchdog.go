@@ -71,6 +71,7 @@ func (p *Pool) watch(ctx context.Context) {
 			next := time.Now().Add(probeBackoff.Delay(probes))
 			running, err := p.probe(ctx)
 			p.judge(late, running, err)
+			p.noteChange()
 			pace.Sleep(ctx, time.Until(next))
 		}
 	}

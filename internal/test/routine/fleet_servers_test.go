@@ -63,8 +63,8 @@ func postgresTableForFleet(t *testing.T) fleetServer {
 	return s
 }
 
-// maxTableLogins is three times max_conns, because attempts that a full server refuses count too.
-const maxTableLogins = 24
+// maxTableLogins includes the attempts that a full server refuses.
+const maxTableLogins = 10
 
 func postgresForFleet(t *testing.T, scheme string) fleetServer {
 	t.Helper()

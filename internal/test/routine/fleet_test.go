@@ -53,21 +53,30 @@ func TestFleet(t *testing.T) {
 	t.Run("etcd-own-client", func(t *testing.T) { playFleet(t, etcdForFleet(t, true), func() {}) })
 }
 
-// playTogether restarts no server until all fleets are through their pause. A restart keeps the processors
-// busy, so the other fleets would open connections just as those are counted.
+// playTogether lets no fleet go on until all are through an event. Restarting a server or closing a fleet keeps
+// the processors busy, so the other fleets would open connections just as those are counted.
 func playTogether(t *testing.T, servers map[string]func(*testing.T) fleetServer) {
 	t.Helper()
-	var running, pausing sync.WaitGroup
+	var running, pausing, restarting sync.WaitGroup
 	pausing.Add(len(servers))
+	restarting.Add(len(servers))
 	for name, start := range servers {
-		done := sync.OnceFunc(pausing.Done)
-		awaitOthers := func() {
-			done()
+		paused, restarted := sync.OnceFunc(pausing.Done), sync.OnceFunc(restarting.Done)
+		awaitPauses := func() {
+			paused()
 			pausing.Wait()
 		}
+		finish := func() {
+			paused() // if playFleet has not reached awaitPauses
+			restarted()
+		}
 		running.Go(func() {
-			defer done() // if the subtest ends early, or is not selected
-			t.Run(name, func(t *testing.T) { playFleet(t, start(t), awaitOthers) })
+			defer finish() // after Fatal or Skip, or if the subtest is not selected
+			t.Run(name, func(t *testing.T) {
+				playFleet(t, start(t), awaitPauses)
+				finish()
+				restarting.Wait()
+			})
 		})
 	}
 	running.Wait()

@@ -121,26 +121,32 @@ func extendBatch(t *trial) {
 	short := []locker.Lease{t.acquire(l, t.key("short")), t.acquire(l, t.key("short too"))}
 	t.pass(t.TTL / 4)
 
+	timed := []locker.Lease{short[0], short[1], longer}
 	lost := []locker.Lease{replaced, expired, released, superseded}
 	batch := slices.Concat([]locker.Lease{short[0], longer, replaced, held[0], short[1]}, lost[1:], held)
 	renewed := make(map[string]locker.Lease) // by ID
 	for chunk := range slices.Chunk(batch, limit) {
+		sent := time.Now()
 		for i, r := range t.sendBatch(t.ctx, l, chunk) {
-			isLost := slices.ContainsFunc(lost, func(l locker.Lease) bool { return l.ID == chunk[i].ID })
-			if t.verifyRenewal(chunk[i], r, isLost) {
+			if hasLease(timed, chunk[i]) && t.renewedTooLate(chunk[i], sent, r.Err) {
+				t.looked("renew a lease before it ended", false)
+				continue
+			}
+			if t.verifyRenewal(chunk[i], r, hasLease(lost, chunk[i])) {
 				renewed[r.Lease.ID] = r.Lease
 			}
 		}
 	}
 	t.mustBeFree(other, expired.Key)
 	t.mustBeFree(other, released.Key)
-	t.undisturbed(other, successor)
-	timed := []locker.Lease{short[0], short[1], longer}
-	t.parallel(len(timed), func(i int) {
-		if lease, ok := renewed[timed[i].ID]; ok {
-			t.hasItsOwnTTL(l, other, lease)
+	// These run at once, so that none makes another miss the end of its lease.
+	probes := []func(){func() { t.undisturbed(other, successor) }}
+	for _, old := range timed {
+		if lease, ok := renewed[old.ID]; ok {
+			probes = append(probes, func() { t.hasItsOwnTTL(l, other, lease) })
 		}
-	})
+	}
+	t.parallel(len(probes), func(i int) { probes[i]() })
 	// A result must not have another's State. Of two neighbors, at most one was the first of its batch.
 	held, lastTwo := held[:len(held)-2], held[len(held)-2:]
 	for _, lease := range lastTwo {
@@ -157,6 +163,17 @@ func extendBatch(t *trial) {
 	if err := t.sendBatch(t.ctx, l, held[:1])[0].Err; !errors.Is(err, locker.ErrClosed) {
 		t.Errorf(Hygiene, "ExtendBatch after Close returned %v, want ErrClosed", err)
 	}
+}
+
+func hasLease(leases []locker.Lease, lease locker.Lease) bool {
+	return slices.ContainsFunc(leases, func(l locker.Lease) bool { return l.ID == lease.ID })
+}
+
+// renewedTooLate reports whether a renewal found its lease ended because of the calls before it, such as a
+// slow login. One that was sent with half a TTL left has no excuse, because a reply should take far less.
+func (t *trial) renewedTooLate(lease locker.Lease, sent time.Time, err error) bool {
+	sentLate := early(lease, sent) < t.TTL/2
+	return sentLate && remaining(lease) <= 0 && errors.Is(err, locker.ErrLost)
 }
 
 // hasItsOwnTTL verifies that a lease from a batch expires on time if it has the suite's TTL, and that

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"slices"
+	"strings"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -30,6 +31,7 @@ const (
 	batchSharesToken            batchBug = "batch-shares-token"
 	batchStartsAtReply          batchBug = "batch-starts-at-reply"
 	batchIgnoresErrors          batchBug = "batch-ignores-errors"
+	batchWaitsTooLong           batchBug = "batch-waits-too-long"
 	shardSendsRequests          batchBug = "shard-sends-requests"
 )
 
@@ -51,6 +53,7 @@ var plantedBatchBugs = []struct {
 	{batchSharesID, "extend-batch", "failed for the held key"},
 	{batchSharesToken, "extend-batch", "changed the token"},
 	{batchStartsAtReply, "extend-batch", "after it sent the request"},
+	{batchWaitsTooLong, "extend-batch", `/short": locker: lock lost`},
 	{batchIgnoresErrors, "extend-batch-under-faults", "two holders"},
 	{shardSendsRequests, "shard", "calls of Shard sent"},
 }
@@ -81,6 +84,9 @@ func (b *batcher) Shard(lease locker.Lease) string {
 func (b *batcher) ExtendBatch(ctx context.Context, leases []locker.Lease) []locker.ExtendResult {
 	if b.used != nil {
 		b.used.Store(true)
+	}
+	if b.bug == batchWaitsTooLong {
+		time.Sleep(2 * time.Second)
 	}
 	results := make([]locker.ExtendResult, len(leases))
 	for i, lease := range leases {
@@ -156,6 +162,69 @@ func TestSharedTTLIsCaughtOnADistantServer(t *testing.T) {
 		}
 		saw(t, runNamed(t, h, "extend-batch"), Failed, "get its own TTL")
 	})
+}
+
+// The check is still in time for its probes, and a failure does not cut its other calls short.
+func TestBatchesOnASlowServer(t *testing.T) {
+	for bug, want := range map[batchBug]Outcome{correctBatches: Passed, batchFailsTogether: Failed} {
+		faketime.Test(t, func(t *testing.T) {
+			h := batchHarness(t, bug)
+			open := h.Open
+			h.TTL = time.Second
+			h.Open = func(ctx context.Context, net *Network) (locker.Locker, error) {
+				net.Delay(0, 14*time.Millisecond) // for each lease, so the batches use up most of the TTL
+				return open(ctx, net)
+			}
+			r := runNamed(t, h, "extend-batch")
+			saw(t, r, want)
+			if strings.Contains(r.Seen, context.Canceled.Error()) {
+				t.Errorf("the check blames the backend for its own cancellation: %v", r)
+			}
+		})
+	}
+}
+
+// A slow login delays the batch, so that a lease which the check has let age can end before it.
+func TestLateBatchMayFindALeaseEnded(t *testing.T) {
+	for _, test := range []struct {
+		name  string
+		key   string // whose Acquire logs in
+		login time.Duration
+		bug   batchBug
+		want  Outcome
+		text  string
+	}{
+		{"just in time", "/short", 900 * time.Millisecond, correctBatches, Passed, ""},
+		{"lost while valid", "/short", 900 * time.Millisecond, batchSharesID, Failed, `/longer": locker: lock lost`},
+		{"late for the longer lease", "/short", 1100 * time.Millisecond, correctBatches, Skipped, "too slow to renew"},
+		{"late for a short lease", "/short too", 800 * time.Millisecond, correctBatches, Skipped, "too slow to renew"},
+		{"late and broken", "/short", 1100 * time.Millisecond, batchFailsTogether, Failed, "failed for the held key"},
+	} {
+		t.Run(test.name, func(t *testing.T) {
+			faketime.Test(t, func(t *testing.T) {
+				h := faultyLocker{client: always(slowLoginFor(test.key, test.login))}.harness(t)
+				open := h.Open
+				h.TTL = time.Second
+				h.Open = func(ctx context.Context, net *Network) (locker.Locker, error) {
+					l, err := open(ctx, net)
+					return &batcher{Locker: l, bug: test.bug}, err
+				}
+				saw(t, runNamed(t, h, "extend-batch"), test.want, test.text)
+			})
+		})
+	}
+}
+
+// slowLoginFor delays the Acquire of a key with the suffix, before its lease starts.
+func slowLoginFor(suffix string, delay time.Duration) fault {
+	return func(f *faulty) {
+		f.acquire = func(ctx context.Context, req locker.Request) (locker.Lease, error) {
+			if strings.HasSuffix(req.Key, suffix) {
+				time.Sleep(delay)
+			}
+			return f.Locker.Acquire(ctx, req)
+		}
+	}
 }
 
 // sharesState keeps each lease in its own State, and gives all results of a batch that of the first.

@@ -142,9 +142,12 @@ func (r *report) add(result conformance.Result) {
 	}
 	fmt.Fprintf(r.out, "%s  %3d/%d  %6.2f s  %s\n",
 		mark, len(r.results), conformance.Count(), result.Took.Seconds(), result.Row)
+	if result.Outcome == conformance.Failed {
+		fmt.Fprintf(r.out, "    clause: %s\n", result.Clause)
+	}
 	if result.Outcome == conformance.Failed || result.Retries > 0 {
 		seen := strings.ReplaceAll(strings.TrimSpace(result.Seen), "\n", "\n            ")
-		fmt.Fprintf(r.out, "    clause: %s\n    seen:   %s\n", result.Clause, seen)
+		fmt.Fprintf(r.out, "    seen:   %s\n", seen)
 	}
 	if result.Warning != "" {
 		fmt.Fprintf(r.out, "    %s\n", printable(result.Warning))

@@ -25,7 +25,7 @@ func TestCheckReport(t *testing.T) {
 	evicts := fixedReview{findings: []locker.Finding{
 		{Topic: "eviction", Severity: locker.SeverityUnsafe, Message: "keys are evicted"},
 	}}
-	overlap := conformance.Result{Row: "hang", Outcome: conformance.Failed, Class: conformance.Exclusion}
+	overlap := conformance.Result{Row: "hang", Clause: "The rule.", Outcome: conformance.Failed, Class: conformance.Exclusion}
 	for name, c := range map[string]struct {
 		review         fixedReview
 		result         conformance.Result
@@ -45,8 +45,8 @@ func TestCheckReport(t *testing.T) {
 			want:   []string{"warning  review:", "denied", "No safety violation found."},
 		},
 		"repeated check": {
-			result: conformance.Result{Row: "blip", Retries: 1, Seen: "attempt 1 failed: too late"},
-			want:   []string{"attempt 1 failed: too late", "1 passed", "Repeated after a stall"},
+			result: conformance.Result{Row: "blip", Clause: "The rule.", Retries: 1, Seen: "attempt 1 failed: too late"},
+			want:   []string{"blip\n    seen:   attempt 1 failed: too late", "1 passed", "Repeated after a stall"},
 		},
 		"skip for the server": {
 			result: conformance.Result{Row: "crash", Outcome: conformance.Skipped, Needs: "Server.Crash"},
@@ -78,7 +78,7 @@ func TestCheckReport(t *testing.T) {
 		},
 		"violation": {
 			result: overlap, unsafe: true,
-			want: []string{"FAILED", "1 failed", "SAFETY VIOLATION", "exclusion: hang"},
+			want: []string{"FAILED", "clause: The rule.", "seen:", "1 failed", "SAFETY VIOLATION", "exclusion: hang"},
 		},
 		"violation in JSON": {
 			result: overlap, asJSON: true, unsafe: true,

@@ -80,23 +80,32 @@ func checkFiles(t *testing.T) {
 }
 
 // check passes on PostgreSQL, and leaves no lasting keys on Redis. The default of --at-once would take
-// minutes longer. TestCheckLeavesHalfOfTheConnections covers its limit.
+// longer. TestCheckLeavesHalfOfTheConnections covers its limit.
+//
+// The suites run in turn, at the width that docs/conformance.md gives for two cores. More at once would
+// keep both busy, so that checks fail or come too late to see anything.
 func TestCheckOnServers(t *testing.T) {
 	servertest.Long(t)
 	check := func(t *testing.T, url string) {
-		t.Parallel()
-		s := prepare(t, "/unused", "check", "--ttl", "1s", "--at-once", "12", url)
+		s := prepare(t, "/unused", "check", "--ttl", "1s", "--at-once", "6", url)
 		s.Env = append(s.Env, "CI=true")
 		s.begin()
 		select {
 		case <-s.done:
 		case <-time.After(4 * time.Minute):
 		}
+		// The causes come first, because CI's summary shows only the start of a failure.
+		for _, failure := range regexp.MustCompile(`FAILED .*(\n    .*){0,6}`).FindAllString(s.output(), -1) {
+			t.Error(failure)
+		}
 		s.ends(0, ` 0 failed, `)
 		// A check that was repeated after a stall names the source of its failure.
 		report := regexp.MustCompile(`attempt \d failed: .*`).ReplaceAll(s.out.Bytes(), nil)
-		if s.err.Len() > 0 || regexp.MustCompile(`Harness|Capabilities|\.go:|steps of 0s`).Match(report) {
-			t.Errorf("got logs or internal names:\n%s", s.output())
+		for _, line := range regexp.MustCompile(`.*(Harness|Capabilities|\.go:|steps of 0s).*`).FindAll(report, -1) {
+			t.Errorf("got an internal name: %s", line)
+		}
+		if s.err.Len() > 0 {
+			t.Errorf("got logs:\n%s", s.err.String())
 		}
 	}
 	t.Run("postgres", func(t *testing.T) {

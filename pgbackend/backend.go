@@ -76,7 +76,7 @@ type Backend struct {
 	blocked      error     // set while a migration has locked the token sequence
 	nextProbe    time.Time // when one attempt may check whether it still has
 
-	latestLook chan struct{} // closed when that look has its result; nil before the first
+	latestLook *lookResult // nil before the first
 }
 
 // New returns a Backend that opens its own connections with config, which must come from

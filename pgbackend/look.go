@@ -83,17 +83,32 @@ func (b *Backend) look(ctx, queuing context.Context, r *request) error {
 	return locker.ErrHeld
 }
 
+// lookResult tells the looks that wait behind one how it has ended.
+type lookResult struct {
+	done     chan struct{}
+	timedOut bool // for lack of a reply; valid when done is closed
+}
+
+func newLookResult() *lookResult { return &lookResult{done: make(chan struct{})} }
+
+// finish publishes the result of a look that was made with ctx.
+func (l *lookResult) finish(ctx context.Context, err error) {
+	callerLeft := errors.Is(err, ctx.Err()) // which proves nothing about the server
+	l.timedOut = isSilence(err) && !callerLeft
+	close(l.done)
+}
+
 // awaitLatestLook waits for the reply to the Backend's latest look, or until the pool avoids its session.
 // A request cannot go on without its look's result, so looks must not pile up on a dead connection.
-func (b *Backend) awaitLatestLook(queuing context.Context) (answered bool) {
+func (b *Backend) awaitLatestLook(queuing context.Context) (metSilence bool) {
 	b.mu.Lock()
 	latest := b.latestLook
 	b.mu.Unlock()
-	if latest == nil {
-		return true
+	if latest == nil || isClosed(latest.done) { // an earlier result may be hours old
+		return false
 	}
-	_ = awaitFor(queuing, latest, pool.StallTimeout) // the caller checks queuing
-	return isClosed(latest)
+	_ = awaitFor(queuing, latest.done, pool.StallTimeout) // the caller checks queuing
+	return !isClosed(latest.done) || latest.timedOut
 }
 
 // tryWithPlace tries the key once the look has a place. It returns ErrHeld if it makes no attempt.
@@ -105,19 +120,19 @@ func (b *Backend) tryWithPlace(ctx, queuing context.Context, r *request) error {
 	case <-queuing.Done():
 		return locker.ErrHeld
 	}
-	answered := b.awaitLatestLook(queuing)
+	metSilence := b.awaitLatestLook(queuing)
 	if queuing.Err() != nil || !b.hasRoomToLook() {
 		return locker.ErrHeld
 	}
-	if !answered { // until a look or a round has a conclusive result
+	if metSilence { // until a look or a round has a conclusive result
 		b.noteCause(ctx, r, session.ErrNoReply)
 	}
-	began, done := time.Now(), make(chan struct{})
+	began, result := time.Now(), newLookResult()
 	b.mu.Lock()
-	b.latestLook = done
+	b.latestLook = result
 	b.mu.Unlock()
 	err := b.try(ctx, r, false)
-	close(done)
+	result.finish(ctx, err)
 	if err != nil {
 		b.noteCause(ctx, r, err)
 		pace.Sleep(queuing, minLookTime-time.Since(began))

@@ -14,6 +14,7 @@ import (
 	"github.com/locker/locker/internal/backend/outage"
 	"github.com/locker/locker/internal/pace"
 	"github.com/locker/locker/internal/servertest"
+	"github.com/locker/locker/pgbackend/internal/session"
 )
 
 // Behind readers, a writer's rounds are all one attempt, which can outlast an outage by hours.
@@ -51,6 +52,53 @@ func TestAnsweredRoundSupersedesAFailedLook(t *testing.T) {
 	servertest.Eventually(t, "a round has been answered", func() bool { return rounds.Load() > 1 })
 	expire()
 	wantOnlyHeld(t, servertest.Receive(t, answered).err)
+}
+
+// One wait's look is given up while the other wait is behind it. That one's own look never gets a session.
+func TestLookThatIsGivenUpExplainsTheNextWait(t *testing.T) {
+	servertest.Long(t)
+	t.Parallel()
+	const stall = 2 * time.Second // longer than the pause between looks, but shorter than pool.StallTimeout
+	server := start(t)
+	var loginsHang, silent atomic.Bool
+	givenUp := make(chan struct{}, 1)
+	stallInLook := func(_ *tapped, p []byte) ([]byte, error) {
+		if bytes.Contains(p, []byte("EXECUTE locker_acquire")) && silent.Swap(false) {
+			time.Sleep(stall)
+			givenUp <- struct{}{}
+			return nil, session.ErrNoReply
+		}
+		return p, nil
+	}
+	dial := func(ctx context.Context, network, addr string) (net.Conn, error) {
+		if loginsHang.Load() {
+			<-ctx.Done()
+			return nil, ctx.Err()
+		}
+		conn, err := new(net.Dialer).DialContext(ctx, network, addr)
+		return &tapped{Conn: conn, onWrite: stallInLook}, err
+	}
+	holder := open(t, server.URL)
+	waiter := openConfig(t, server.URL+"&connect_timeout=30&listen=never", locker.Config{Dial: dial})
+	acquire(t, waiter, try("own")) // so that the waits need new sessions
+	loginsHang.Store(true)
+
+	ctx, expire := manualDeadline(t)
+	var waits []<-chan answer
+	for _, req := range []locker.Request{request("a"), request("b")} {
+		acquire(t, holder, try(req.Key))
+		waits = append(waits, wait(ctx, waiter, req))
+		servertest.Eventually(t, "the request waits", func() bool { return waiter.AttemptFailed(req.ID) })
+	}
+	silent.Store(true)
+	servertest.Receive(t, givenUp)
+	time.Sleep(stall) // for both to take note
+	expire()
+	for _, answered := range waits {
+		if err := servertest.Receive(t, answered).err; !errors.Is(err, locker.ErrUnavailable) || errors.Is(err, locker.ErrHeld) {
+			t.Errorf("got %v, want ErrUnavailable and not ErrHeld", err)
+		}
+	}
 }
 
 func TestFullServerDoesNotExplainAWait(t *testing.T) {

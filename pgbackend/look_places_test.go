@@ -1,6 +1,7 @@
 package pgbackend
 
 import (
+	"context"
 	"errors"
 	"testing"
 	"testing/synctest"
@@ -9,6 +10,8 @@ import (
 	"github.com/locker/locker"
 	"github.com/locker/locker/internal/faketime"
 	"github.com/locker/locker/pgbackend/internal/pool"
+	"github.com/locker/locker/pgbackend/internal/session"
+	"github.com/locker/locker/pgbackend/internal/wire"
 )
 
 // With thousands of waiters, a connection dies while most looks are queued for a place.
@@ -23,7 +26,7 @@ func TestLookThatQueuedForAPlaceAwaitsTheLatest(t *testing.T) {
 		go func() { result <- b.look(ctx, ctx, &request{}) }()
 		synctest.Wait()
 
-		b.latestLook = make(chan struct{})
+		b.latestLook = newLookResult()
 		began := time.Now()
 		<-b.looks.untimed
 		err := <-result
@@ -36,10 +39,53 @@ func TestLookThatQueuedForAPlaceAwaitsTheLatest(t *testing.T) {
 // The unanswered look may be on the only dead connection. Without a look of its own, the request would not find out.
 func TestRequestWithoutRoomToLookKeepsItsCause(t *testing.T) {
 	faketime.Test(t, func(t *testing.T) {
-		b := &Backend{looks: newLookPlaces(), latestLook: make(chan struct{})}
+		b := &Backend{looks: newLookPlaces(), latestLook: newLookResult()}
 		r := &request{err: locker.ErrHeld}
 		if err := b.look(t.Context(), t.Context(), r); !errors.Is(err, locker.ErrHeld) || !errors.Is(r.err, locker.ErrHeld) {
 			t.Errorf("got %v with the cause %v, want ErrHeld for both", err, r.err)
 		}
 	})
+}
+
+func TestWhichLatestLookShowsSilence(t *testing.T) {
+	const (
+		earlier   = time.Second
+		nextLook  = 2 * time.Second
+		meanwhile = 3 * time.Second
+		tooLate   = meanwhile + pool.StallTimeout
+	)
+	for name, test := range map[string]struct {
+		ends       time.Duration
+		err        error
+		callerLeft bool
+		want       bool
+	}{
+		"granted":                    {ends: meanwhile},
+		"refused":                    {ends: meanwhile, err: locker.ErrHeld},
+		"refused too late":           {ends: tooLate, err: locker.ErrHeld, want: true},
+		"reset":                      {ends: meanwhile, err: wire.ErrEnded},
+		"no reply":                   {ends: meanwhile, err: session.ErrNoReply, want: true},
+		"no reply earlier":           {ends: earlier, err: session.ErrNoReply},
+		"no reply after caller left": {ends: meanwhile, err: session.ErrNoReply, callerLeft: true, want: true},
+		"login timed out":            {ends: meanwhile, err: pool.DialError{Err: context.DeadlineExceeded}, want: true},
+		"caller timed out":           {ends: meanwhile, err: context.DeadlineExceeded, callerLeft: true},
+	} {
+		t.Run(name, func(t *testing.T) {
+			faketime.Test(t, func(t *testing.T) {
+				timeout := time.Hour
+				if test.callerLeft {
+					timeout = 0
+				}
+				ctx, cancel := context.WithTimeout(t.Context(), timeout)
+				defer cancel()
+				b := &Backend{latestLook: newLookResult()}
+				defer time.AfterFunc(test.ends, func() { b.latestLook.finish(ctx, test.err) }).Stop()
+
+				time.Sleep(nextLook)
+				if got := b.awaitLatestLook(t.Context()); got != test.want {
+					t.Errorf("got %v, want %v", got, test.want)
+				}
+			})
+		})
+	}
 }

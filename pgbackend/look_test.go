@@ -190,7 +190,7 @@ func TestUnansweredLookExplainsATimeout(t *testing.T) {
 	req := request("k")
 	req.TTL = 4 * time.Second
 	answered := wait(ctx, waiter, req)
-	time.Sleep(200 * time.Millisecond) // for its first refusal
+	servertest.Eventually(t, "the request waits", func() bool { return waiter.AttemptFailed(req.ID) })
 	silent.Store(true)
 	if err := servertest.Receive(t, answered).err; !errors.Is(err, locker.ErrUnavailable) || errors.Is(err, locker.ErrHeld) {
 		t.Errorf("got %v, want ErrUnavailable and not ErrHeld", err)

@@ -97,7 +97,8 @@ type tradeoff struct {
 //     a TTL. In 5c341d2 a queued waiter sent no tries. One without a reply may have taken the key, so it cannot be ignored.
 //   - After an outage, a queued advisory wait that runs out can return ErrUnavailable until its next try is answered.
 //     That takes about a second, or longer with thousands of waiters. In 5c341d2 it returned the ErrHeld from before
-//     the outage, however old that was.
+//     the outage, however old that was. One silently dead connection has the same effect for the length of a
+//     login, because until then it looks like a silent server.
 var tradeoffs = []tradeoff{
 	{
 		release3, `^permits/wrapped/free=0/`, requests,

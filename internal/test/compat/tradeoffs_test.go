@@ -80,8 +80,9 @@ type tradeoff struct {
 //     slow. A fleet that kept its connections after a pause left none for the application.
 //   - On a table, the renewals of a Client with few locks log in later than in 5c341d2. That can cost locks if its
 //     connections are reset or die silently while logins take seconds, or if replies suddenly take 1.5 s while calls
-//     fill the pool. On a slow MariaDB, more calls fail if their deadline allows about four replies. At first each case
-//     looks like a pause or a restart, after which a fleet's earlier logins would fill the server and cost locks.
+//     fill the pool. If MariaDB slows down until a small pool must grow to its limit and stays nearly full, more calls
+//     fail whose deadline allows about four replies. At first each case looks like a pause or a restart, after which
+//     a fleet's earlier logins would fill the server and cost locks.
 //   - If etcd accepts a connection but never answers the login, Open fails after 7 s to a minute, and not after
 //     dial_timeout as in 5c341d2. That server looks like one that is checking the passwords of a fleet.
 //   - If an etcd token is refused while one member is frozen, the login is repeated every 0.5 s, and not every 0.3 s

@@ -134,6 +134,7 @@ var mendedLockers = []faultyLocker{
 	{name: "a wrapper that passes on refusals", checks: []string{"errors-are-not-answers", "refused-wait"}, client: always(passesOnRefusals)},
 	{name: "a wait that is told too late", checks: []string{"wait-bound"}, client: always(forgetsHeldOnce)},
 	{name: "a greeting before the first request", checks: []string{"fair"}, client: always(greets)},
+	{name: "a pool that is slow to grow", checks: []string{"late-by-a-moment"}, client: always(growsSlowly)},
 	{name: "a session that ends with its locks", checks: []string{"evicted-by-reset"}, client: always(sessions(false)), promises: freesOnDisconnect},
 	{name: "a loss told by the server", checks: []string{"shared-timer"}, server: always(extendsAll), client: always(freesByClock(true))},
 	{name: "notification with fallback", checks: []string{"lost-wakeup", "handover", "vanished-holder"}, client: wakeUps(fallbackPeriod), promises: fallback},
@@ -396,6 +397,38 @@ func readsThrice(f *faulty) {
 		lease, err := f.Locker.Acquire(ctx, req)
 		lease.Start = start
 		return lease, err
+	}
+}
+
+// growsSlowly is correct. It starts with one connection. When Acquires first overlap it logs in, and calls
+// wait for that. A Release gives up after its lease's TTL.
+func growsSlowly(f *faulty) {
+	const loginTime = 400 * time.Millisecond // outlasts a brief lease and its Release, but not the suite's TTL
+	var acquires atomic.Int32
+	var overlapped atomic.Bool
+	grown := sync.OnceValue(func() time.Time { return time.Now().Add(loginTime) })
+	logins := func() time.Duration {
+		if !overlapped.Load() {
+			return 0
+		}
+		return time.Until(grown())
+	}
+	f.acquire = func(ctx context.Context, req locker.Request) (locker.Lease, error) {
+		defer acquires.Add(-1)
+		if acquires.Add(1) > 1 {
+			overlapped.Store(true)
+			time.Sleep(logins())
+		}
+		time.Sleep(time.Millisecond) // so that Acquires can overlap on a fake clock
+		return f.Locker.Acquire(ctx, req)
+	}
+	f.release = func(ctx context.Context, lease locker.Lease) error {
+		wait := logins()
+		time.Sleep(min(wait, lease.TTL))
+		if wait > lease.TTL {
+			return &locker.Error{Op: "release", Backend: "slow pool", Key: lease.Key, Err: locker.ErrUnavailable}
+		}
+		return f.Locker.Release(ctx, lease)
 	}
 }
 

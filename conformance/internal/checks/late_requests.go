@@ -119,6 +119,8 @@ func lateByAMoment(t *trial) {
 	for _, r := range renewers(l) {
 		calls = append(calls, func(lease locker.Lease) error { _, err := r.Extend(t.ctx, lease); return err })
 	}
+	// Open the pool's connections first. While they log in over the slow network, a call can time out waiting for one.
+	t.parallel(parallelCalls, func(int) { t.release(l, t.acquire(l, t.key("warm/"+word(8)), ttl(t.long))) })
 	net.Delay(way, way)
 	t.parallel(t.many(48), func(i int) {
 		old := t.acquire(l, t.key(strconv.Itoa(i)), ttl(brief), noExtend)

@@ -23,7 +23,7 @@ func (d database) harness(t *testing.T, url string) conformance.Harness {
 	operator := open(t, d.url, locker.Config{})
 	return conformance.Harness{
 		TTL:           2 * time.Second,
-		AtOnce:        10,
+		AtOnce:        6, // with more, logins on two cores can delay a write past its limit of a second
 		StrictLoad:    true,
 		StrictRoutine: true,
 		StrictRelease: true,

@@ -99,7 +99,7 @@ type tradeoff struct {
 //   - After an outage, a queued advisory wait that runs out can return ErrUnavailable until its next try is answered.
 //     That takes about a second, or longer with thousands of waiters. In 5c341d2 it returned the ErrHeld from before
 //     the outage, however old that was. One silently dead connection has the same effect for the length of a
-//     login, because until then it looks like a silent server.
+//     login, because it looks like a silent server until a new session replies.
 var tradeoffs = []tradeoff{
 	{
 		release3, `^permits/wrapped/free=0/`, requests,

@@ -400,14 +400,15 @@ func readsThrice(f *faulty) {
 	}
 }
 
-// growsSlowly is correct. It starts with one connection. When Acquires first overlap it logs in, and calls
-// wait for that. A Release gives up after its lease's TTL.
+// growsSlowly is correct. It starts with one connection. When Acquires first overlap, it opens
+// another. Overlapping Acquires and all Releases wait for that login. A Release gives up after its
+// lease's TTL.
 func growsSlowly(f *faulty) {
 	const loginTime = 400 * time.Millisecond // outlasts a brief lease and its Release, but not the suite's TTL
 	var acquires atomic.Int32
 	var overlapped atomic.Bool
 	grown := sync.OnceValue(func() time.Time { return time.Now().Add(loginTime) })
-	logins := func() time.Duration {
+	loginLeft := func() time.Duration {
 		if !overlapped.Load() {
 			return 0
 		}
@@ -417,13 +418,13 @@ func growsSlowly(f *faulty) {
 		defer acquires.Add(-1)
 		if acquires.Add(1) > 1 {
 			overlapped.Store(true)
-			time.Sleep(logins())
+			time.Sleep(loginLeft())
 		}
 		time.Sleep(time.Millisecond) // so that Acquires can overlap on a fake clock
 		return f.Locker.Acquire(ctx, req)
 	}
 	f.release = func(ctx context.Context, lease locker.Lease) error {
-		wait := logins()
+		wait := loginLeft()
 		time.Sleep(min(wait, lease.TTL))
 		if wait > lease.TTL {
 			return &locker.Error{Op: "release", Backend: "slow pool", Key: lease.Key, Err: locker.ErrUnavailable}

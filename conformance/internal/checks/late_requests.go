@@ -119,7 +119,8 @@ func lateByAMoment(t *trial) {
 	for _, r := range renewers(l) {
 		calls = append(calls, func(lease locker.Lease) error { _, err := r.Extend(t.ctx, lease); return err })
 	}
-	// Open the pool's connections first. While they log in over the slow network, a call can time out waiting for one.
+	// Open the pool's connections before the network slows down. Otherwise a call can time out while
+	// it waits for a login.
 	t.parallel(parallelCalls, func(int) { t.release(l, t.acquire(l, t.key("warm/"+word(8)), ttl(t.long))) })
 	net.Delay(way, way)
 	t.parallel(t.many(48), func(i int) {

@@ -88,6 +88,13 @@ func TestConformanceOnMySQL(t *testing.T) {
 	conformance.Run(t, d.harness(t, d.url))
 }
 
+// The check must not send more callers than two connections can serve in time.
+func TestLateCallsOnASmallPool(t *testing.T) {
+	servertest.Long(t)
+	d := startPostgres(t)
+	conformance.Run(servertest.Only(t, "^late-by-a-moment$"), d.harness(t, d.url+"&max_conns=2"))
+}
+
 // Other clients keep the pooler's sessions in rotation, and must not notice the locks.
 func TestConformanceBehindBusyTransactionPooler(t *testing.T) {
 	servertest.Long(t)

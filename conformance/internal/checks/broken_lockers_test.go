@@ -95,6 +95,7 @@ var brokenLockers = []faultyLocker{
 	{name: "a short first TTL that stays", checks: []string{"waited-grant"}, client: always(staysShort)},
 	{name: "a wait cannot be withdrawn", checks: []string{"withdrawn-while-waiting"}, server: always(waitIsNotWithdrawn)},
 	{name: "release in two steps", checks: []string{"late-by-a-moment"}, server: inTwoSteps(false)},
+	{name: "releases that time out even for few callers", checks: []string{"late-by-a-moment"}, client: always(queuesReleases(0))},
 	{name: "extend in two steps", checks: []string{"late-by-a-moment"}, server: inTwoSteps(true)},
 	{name: "extend that re-creates now and then", checks: []string{"no-resurrection"}, server: always(recreatesNowAndThen)},
 	{name: "extend that re-creates after a restart", checks: []string{"restart"}, server: always(recreatesAfterRestart)},
@@ -134,6 +135,7 @@ var mendedLockers = []faultyLocker{
 	{name: "a wrapper that passes on refusals", checks: []string{"errors-are-not-answers", "refused-wait"}, client: always(passesOnRefusals)},
 	{name: "a wait that is told too late", checks: []string{"wait-bound"}, client: always(forgetsHeldOnce)},
 	{name: "a greeting before the first request", checks: []string{"fair"}, client: always(greets)},
+	{name: "a small pool", checks: []string{"late-by-a-moment"}, client: always(queuesReleases(4))},
 	{name: "a pool that is slow to grow", checks: []string{"late-by-a-moment"}, client: always(growsSlowly)},
 	{name: "a session that ends with its locks", checks: []string{"evicted-by-reset"}, client: always(sessions(false)), promises: freesOnDisconnect},
 	{name: "a loss told by the server", checks: []string{"shared-timer"}, server: always(extendsAll), client: always(freesByClock(true))},
@@ -430,6 +432,26 @@ func growsSlowly(f *faulty) {
 			return &locker.Error{Op: "release", Backend: "slow pool", Key: lease.Key, Err: locker.ErrUnavailable}
 		}
 		return f.Locker.Release(ctx, lease)
+	}
+}
+
+// queuesReleases serves that many slow Releases of brief leases at once. The others give up after their TTL.
+func queuesReleases(atOnce int32) fault {
+	const brief, replyTime = 200 * time.Millisecond, 50 * time.Millisecond // the suite's TTL is not brief
+	return func(f *faulty) {
+		var releases atomic.Int32
+		f.release = func(ctx context.Context, lease locker.Lease) error {
+			if lease.TTL > brief {
+				return f.Locker.Release(ctx, lease)
+			}
+			defer releases.Add(-1)
+			if releases.Add(1) > atOnce {
+				time.Sleep(lease.TTL)
+				return &locker.Error{Op: "release", Backend: "small pool", Key: lease.Key, Err: locker.ErrUnavailable}
+			}
+			defer time.Sleep(replyTime)
+			return f.Locker.Release(ctx, lease)
+		}
 	}
 }
 

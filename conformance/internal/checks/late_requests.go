@@ -5,6 +5,7 @@ import (
 	"errors"
 	"math/rand/v2"
 	"strconv"
+	"sync/atomic"
 	"time"
 
 	"github.com/locker/locker"
@@ -123,7 +124,9 @@ func lateByAMoment(t *trial) {
 	// it waits for a login.
 	t.parallel(parallelCalls, func(int) { t.release(l, t.acquire(l, t.key("warm/"+word(8)), ttl(t.long))) })
 	net.Delay(way, way)
-	t.parallel(t.many(48), func(i int) {
+
+	// race plays one case. If mayQueue is set, a call that times out counts as queued, and not as a failure.
+	race := func(i int, mayQueue bool) (queued bool) {
 		old := t.acquire(l, t.key(strconv.Itoa(i)), ttl(brief), noExtend)
 		waiting := t.request(old.Key, ttl(t.long))
 		granted := make(chan locker.Lease, 1)
@@ -140,6 +143,7 @@ func lateByAMoment(t *trial) {
 		t.looked("make a call as its lease ended", time.Since(arrives) < way)
 		call, renews := calls[i%len(calls)], i%len(calls) > 0
 		inBatch := i%len(calls) > 1
+		called := time.Now()
 		err := call(old) // may be in time or not
 
 		// A batch may leave retries to its caller, and a majority may not have replied in time.
@@ -149,7 +153,8 @@ func lateByAMoment(t *trial) {
 		if err == nil && renews {
 			err = l.Release(t.ctx, old)
 		}
-		if err != nil && !errors.Is(err, locker.ErrLost) {
+		queued = mayQueue && errors.Is(err, locker.ErrUnavailable) && time.Since(called) >= old.TTL
+		if err != nil && !errors.Is(err, locker.ErrLost) && !queued {
 			t.Errorf(Liveness, "a call at the moment of expiry returned %v, want nil or ErrLost", err)
 		}
 		lease := receive(t, granted, old.TTL+max(t.caps.Fallback+t.slack, t.freed()), "the grant of a waiter behind a lease that ends")
@@ -158,7 +163,22 @@ func lateByAMoment(t *trial) {
 		}
 		t.undisturbed(next, lease)
 		t.mustBeFree(observer, lease.Key)
+		return queued
+	}
+
+	// On a slow network, a small pool cannot serve all callers in time. It must then serve a few.
+	cases := t.many(48)
+	var queued atomic.Bool
+	t.parallel(cases, func(i int) {
+		if !queued.Load() && race(i, true) {
+			queued.Store(true)
+		}
 	})
+	if queued.Load() {
+		const fewCallers = 3
+		t.Logf("calls timed out with %d callers, so the check went on with %d", parallelCalls, fewCallers)
+		t.parallelBy(fewCallers, parallelCalls, func(i int) { race(cases+i, false) })
+	}
 }
 
 func lateAcquire(t *trial) {

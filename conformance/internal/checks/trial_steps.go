@@ -24,10 +24,13 @@ func (t *trial) soon() time.Duration { return t.rtt + t.slack }
 const parallelCalls = 16
 
 // parallel calls f for 0 to n-1, parallelCalls at a time, and ends the check if it has failed.
-func (t *trial) parallel(n int, f func(i int)) {
+func (t *trial) parallel(n int, f func(i int)) { t.parallelBy(parallelCalls, n, f) }
+
+// parallelBy is parallel with the given number of callers.
+func (t *trial) parallelBy(callers, n int, f func(i int)) {
 	var next atomic.Int64
 	var group sync.WaitGroup
-	for range min(n, parallelCalls) {
+	for range min(n, callers) {
 		group.Go(func() {
 			defer t.recovered()
 			for i := int(next.Add(1)) - 1; i < n; i = int(next.Add(1)) - 1 {

@@ -35,7 +35,7 @@ func TestAPIIsCompatible(t *testing.T) {
 	servertest.Long(t)
 	watchSources(t)
 	apicheck := buildAPICheck(t)
-	for _, r := range selectReleases(*older) {
+	for _, r := range comparedReleases() {
 		cmd := goCommand(t, apicheck, r.source(t), repoRoot)
 		if out, err := cmd.CombinedOutput(); err != nil {
 			t.Errorf("API compared with %s: %v\n%s", r, err, out)

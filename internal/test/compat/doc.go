@@ -3,7 +3,8 @@
 // guard values, and the command must treat its input as each release did. The black-box tests of
 // the latest release must still pass, and seeded workloads and outages must go about as well as
 // they did in it. The flag -older extends these three comparisons to older releases. Without it,
-// only the first release of each data format and the latest are built.
+// only the first release of each data format and the latest are built. The gate passes
+// -first-and-latest, to build only two.
 //
 // The sources of the releases stay in locker-compat under [os.UserCacheDir], to keep builds quick.
 //

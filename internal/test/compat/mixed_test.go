@@ -72,7 +72,7 @@ func TestMixedVersions(t *testing.T) {
 	watchSources(t)
 	current := currentPeer(t)
 	var released []version
-	for _, r := range selectReleases(*older) {
+	for _, r := range comparedReleases() {
 		released = append(released, r.buildPeer(t))
 	}
 	for _, backend := range backends {

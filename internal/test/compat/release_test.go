@@ -38,12 +38,25 @@ var (
 	release9  = &release{commit: "d595ac4d888a72630e121d2e2ecd807bd1b14e51", format: 5}
 	release10 = &release{commit: "ca08d97363512204912326b7d594bf3122eb52c6", format: 5}
 	release11 = &release{commit: "5c341d22ca29ca7d8674f430ff6dbe7b591c776e", format: 5}
+	release12 = &release{commit: "97762b96475352dcb3ff5dca4d37adb7bb63c7fa", format: 5}
 	releases  = []*release{
 		release1, release2, release3, release4, release5, release6, release7, release8, release9, release10, release11,
+		release12,
 	}
 )
 
-var older = flag.Bool("older", false, "builds every release, and compares behavior with older ones than the latest")
+var (
+	older          = flag.Bool("older", false, "builds every release, and compares behavior with older ones than the latest")
+	firstAndLatest = flag.Bool("first-and-latest", false, "compares the API and the stored data with only those two releases")
+)
+
+// comparedReleases returns the releases whose API and stored data are compared with the working tree.
+func comparedReleases() []*release {
+	if *firstAndLatest {
+		return []*release{releases[0], releases[len(releases)-1]}
+	}
+	return selectReleases(*older)
+}
 
 // selectReleases returns the releases with which a test compares the API, the command or the stored
 // data: the first of each format and the latest, or all.

@@ -39,47 +39,17 @@ type fleetServer struct {
 	restartFrees bool
 }
 
-// The test is not parallel, and etcd runs apart, because its password checks keep both processors busy.
+// The fleets run one at a time. Restarting a server or closing a fleet keeps the processors busy, so
+// another fleet would open connections just as those are counted.
 func TestFleet(t *testing.T) {
 	servertest.Long(t)
 	logging.Disable() // go-redis reports every failed connection
-	playTogether(t, map[string]func(*testing.T) fleetServer{
-		"redis":          redisForFleet,
-		"advisory":       advisoryForFleet,
-		"postgres-table": postgresTableForFleet,
-		"mariadb-table":  mariaDBForFleet,
-	})
-	t.Run("etcd", func(t *testing.T) { playFleet(t, etcdForFleet(t, false), func() {}) })
-	t.Run("etcd-own-client", func(t *testing.T) { playFleet(t, etcdForFleet(t, true), func() {}) })
-}
-
-// playTogether lets no fleet go on until all are through an event. Restarting a server or closing a fleet keeps
-// the processors busy, so the other fleets would open connections just as those are counted.
-func playTogether(t *testing.T, servers map[string]func(*testing.T) fleetServer) {
-	t.Helper()
-	var running, pausing, restarting sync.WaitGroup
-	pausing.Add(len(servers))
-	restarting.Add(len(servers))
-	for name, start := range servers {
-		paused, restarted := sync.OnceFunc(pausing.Done), sync.OnceFunc(restarting.Done)
-		awaitPauses := func() {
-			paused()
-			pausing.Wait()
-		}
-		finish := func() {
-			paused() // if playFleet has not reached awaitPauses
-			restarted()
-		}
-		running.Go(func() {
-			defer finish() // after Fatal or Skip, or if the subtest is not selected
-			t.Run(name, func(t *testing.T) {
-				playFleet(t, start(t), awaitPauses)
-				finish()
-				restarting.Wait()
-			})
-		})
-	}
-	running.Wait()
+	t.Run("redis", func(t *testing.T) { playFleet(t, redisForFleet(t)) })
+	t.Run("advisory", func(t *testing.T) { playFleet(t, advisoryForFleet(t)) })
+	t.Run("postgres-table", func(t *testing.T) { playFleet(t, postgresTableForFleet(t)) })
+	t.Run("mariadb-table", func(t *testing.T) { playFleet(t, mariaDBForFleet(t)) })
+	t.Run("etcd", func(t *testing.T) { playFleet(t, etcdForFleet(t, false)) })
+	t.Run("etcd-own-client", func(t *testing.T) { playFleet(t, etcdForFleet(t, true)) })
 }
 
 type fleet struct {
@@ -89,7 +59,7 @@ type fleet struct {
 	locks [fleetSize][locksPerClient]*locker.Lock
 }
 
-func playFleet(t *testing.T, server fleetServer, beforeRestart func()) {
+func playFleet(t *testing.T, server fleetServer) {
 	t.Helper()
 	f := &fleet{fleetServer: server, net: newNetwork(t, &deployment{})}
 	if f.logins == nil {
@@ -108,7 +78,6 @@ func playFleet(t *testing.T, server fleetServer, beforeRestart func()) {
 		f.watch(t, func() { f.net.pause(fleetPause) })
 		f.wantAllHeld(t)
 	})
-	beforeRestart()
 	t.Run("restart", func(t *testing.T) {
 		f.watch(t, func() { servertest.Must(t, f.restart()) })
 		if !f.restartFrees {

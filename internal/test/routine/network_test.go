@@ -38,10 +38,10 @@ const (
 // network carries one client's connections. Unlike conformance.Network, it tells the servers apart,
 // and gives the client real sockets, which drivers probe before they reuse them.
 type network struct {
-	reject   func(request []byte) (reply []byte)
-	listener net.Listener
-	pairing  sync.Mutex // held from a dial of listener until its Accept
-	pumps    sync.WaitGroup
+	reject  func(request []byte) (reply []byte)
+	wiring  wiring
+	pairing sync.Mutex // held while the wiring makes a pair, and until its pumps run
+	pumps   sync.WaitGroup
 
 	mu     sync.Mutex
 	links  map[*link]fault
@@ -58,22 +58,25 @@ type network struct {
 // link joins a connection from the client to one to the server.
 type link struct {
 	addr           string // as the client knows it
-	client, server *net.TCPConn
+	client, server net.Conn
 	sentStatement  atomic.Bool // a request has had statementTag
 }
 
 func newNetwork(t *testing.T, d *deployment) *network {
 	t.Helper()
-	listener, err := new(net.ListenConfig).Listen(t.Context(), "tcp", "127.0.0.1:0")
-	servertest.Must(t, err)
-	n := &network{reject: d.reject, listener: listener, links: make(map[*link]fault), routes: make(map[string]string)}
+	n := &network{reject: d.reject, wiring: new(pipes), links: make(map[*link]fault), routes: make(map[string]string)}
+	if !d.fakeTime {
+		listener, err := net.ListenTCP("tcp", &net.TCPAddr{IP: net.IPv4(127, 0, 0, 1)})
+		servertest.Must(t, err)
+		n.wiring = sockets{listener}
+	}
 	if d.behindEndpoint != "" {
 		n.route(d.endpoint, d.behindEndpoint)
 	}
 	t.Cleanup(func() {
 		n.pairing.Lock()
-		defer n.pairing.Unlock()
-		_ = listener.Close()
+		n.wiring.close()
+		n.pairing.Unlock() // before the wait, because a dial that waits for a mutex stops a fake clock
 		n.hangUp(anyAddress)
 		n.pumps.Wait()
 	})
@@ -88,18 +91,18 @@ func (n *network) dial(ctx context.Context, _, addr string) (net.Conn, error) {
 	if target == nowhere {
 		return nil, refused
 	}
-	server, err := new(net.Dialer).DialContext(ctx, "tcp", target)
+	server, err := n.wiring.dialServer(ctx, target)
 	if err != nil {
 		return nil, err
 	}
 	n.pairing.Lock()
 	defer n.pairing.Unlock()
-	near, far, err := n.socketPair(ctx)
+	near, far, err := n.wiring.pair(ctx, server.RemoteAddr())
 	if err != nil {
 		_ = server.Close()
 		return nil, refused // the scene has ended
 	}
-	l := &link{addr: addr, client: far.(*net.TCPConn), server: server.(*net.TCPConn)}
+	l := &link{addr: addr, client: far, server: server}
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	if n.routes[anyAddress] == nowhere { // refuseAll was called during this dial
@@ -110,8 +113,38 @@ func (n *network) dial(ctx context.Context, _, addr string) (net.Conn, error) {
 	}
 	n.pumps.Go(func() { n.pumpRequests(l) })
 	n.pumps.Go(func() { n.pumpReplies(l) })
-	return socket{near.(*net.TCPConn), server.RemoteAddr()}, nil
+	return near, nil
 }
+
+// A wiring makes the two connections of a link.
+type wiring interface {
+	dialServer(ctx context.Context, addr string) (net.Conn, error)
+	// pair returns the two ends of the client's connection. It fails after close.
+	pair(ctx context.Context, server net.Addr) (near, far net.Conn, err error)
+	close()
+}
+
+// sockets is the wiring in real time.
+type sockets struct{ listener *net.TCPListener }
+
+func (sockets) dialServer(ctx context.Context, addr string) (net.Conn, error) {
+	return new(net.Dialer).DialContext(ctx, "tcp", addr)
+}
+
+func (s sockets) pair(ctx context.Context, server net.Addr) (near, far net.Conn, err error) {
+	// This fails once the listener is closed, and its port may then be another's.
+	if err := s.listener.SetDeadline(time.Time{}); err != nil {
+		return nil, nil, err
+	}
+	near, err = new(net.Dialer).DialContext(context.WithoutCancel(ctx), "tcp", s.listener.Addr().String())
+	if err != nil {
+		return nil, nil, err
+	}
+	far, err = s.listener.Accept()
+	return socket{near.(*net.TCPConn), server}, far, err
+}
+
+func (s sockets) close() { _ = s.listener.Close() }
 
 // socket is the client's end of a link. It names the server, to which pgx sends cancel requests.
 type socket struct {
@@ -120,20 +153,6 @@ type socket struct {
 }
 
 func (s socket) RemoteAddr() net.Addr { return s.server }
-
-// socketPair returns the two ends of a new connection. It requires n.pairing.
-func (n *network) socketPair(ctx context.Context) (near, far net.Conn, err error) {
-	// This fails once the listener is closed, and its port may then be another's.
-	if err := n.listener.(*net.TCPListener).SetDeadline(time.Time{}); err != nil {
-		return nil, nil, err
-	}
-	near, err = new(net.Dialer).DialContext(context.WithoutCancel(ctx), "tcp", n.listener.Addr().String())
-	if err != nil {
-		return nil, nil, err
-	}
-	far, err = n.listener.Accept()
-	return near, far, err
-}
 
 // pumpRequests passes on what the client sends, until either end is closed.
 func (n *network) pumpRequests(l *link) {
@@ -216,7 +235,9 @@ func (l *link) close() {
 }
 
 func (l *link) reset() {
-	_ = l.client.SetLinger(0)
+	if client, ok := l.client.(*net.TCPConn); ok {
+		_ = client.SetLinger(0)
+	}
 	l.close()
 }
 

@@ -18,6 +18,9 @@ type backend struct {
 	name  string
 	start func(t *testing.T, useTLS bool) *deployment
 	noTLS bool
+	// fakeTime means that the scenes of a slow or failed server run on a fake clock. That needs
+	// PostgreSQL's protocol, and no statement that waits at the server.
+	fakeTime bool
 }
 
 var backends = []backend{
@@ -27,8 +30,8 @@ var backends = []backend{
 	{name: "redlock", start: startRedlock},
 	{name: "etcd", start: startEtcd},
 	{name: "advisory", start: startAdvisory},
-	{name: "postgres-table", start: startPostgresTable},
-	{name: "pgbouncer-table", start: startPgBouncerTable, noTLS: true},
+	{name: "postgres-table", start: startPostgresTable, fakeTime: true},
+	{name: "pgbouncer-table", start: startPgBouncerTable, noTLS: true, fakeTime: true},
 	{name: "mariadb-table", start: startMariaDBTable},
 }
 
@@ -37,7 +40,8 @@ type dialFunc = func(ctx context.Context, network, addr string) (net.Conn, error
 
 // A deployment is a set of running servers. An event does not apply if a field that it needs is zero.
 type deployment struct {
-	url string
+	url      string
+	fakeTime bool // set by inFakeTime
 	// rival is another process, which the events of a scene's network do not reach.
 	rival    *locker.Client
 	rivalNet *network

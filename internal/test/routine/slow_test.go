@@ -17,31 +17,33 @@ import (
 // The test is not parallel, because starting all servers at once could make other tests time out.
 func TestCallersThatGiveUp(t *testing.T) {
 	servertest.Long(t)
-	var all sync.WaitGroup
-	for _, b := range backends {
-		all.Go(func() { t.Run(b.name, func(t *testing.T) { playDepartures(t, b) }) })
-	}
-	all.Wait()
+	playSlowScenes(t, playDepartures)
 }
 
 // playDepartures plays the scenes in which callers give up on a server that still serves.
 func playDepartures(t *testing.T, b backend) {
 	t.Helper()
 	d := b.start(t, false)
-	d.openRival(t)
+	if !b.fakeTime {
+		d.openRival(t)
+	}
 	var all sync.WaitGroup
 	start := func(name string, on *deployment, play func(*scene) error) {
 		for _, subj := range []subject{{on, "url", false}, {on, "own-client", true}} {
-			all.Go(func() {
-				t.Run(subj.name+"/"+name, func(t *testing.T) {
-					leave := takeTurn()
-					defer leave()
-					s := newScene(t, subj)
-					servertest.Must(t, s.fillPool())
-					leave()
-					servertest.Must(t, play(s))
-				})
-			})
+			test := func(t *testing.T, d *deployment) {
+				leave := takeTurn()
+				defer leave()
+				s := newScene(t, subject{d, subj.name, subj.own})
+				servertest.Must(t, s.fillPool())
+				leave()
+				servertest.Must(t, play(s))
+			}
+			name := subj.name + "/" + name
+			if b.fakeTime {
+				t.Run(name, func(t *testing.T) { on.inFakeTime(t, test) })
+			} else {
+				all.Go(func() { t.Run(name, func(t *testing.T) { test(t, on) }) })
+			}
 		}
 	}
 	tuned := d

@@ -1,0 +1,96 @@
+package routine
+
+import (
+	"context"
+	"errors"
+	"io"
+	"net"
+	"sync"
+	"syscall"
+	"testing"
+	"time"
+
+	"github.com/locker/locker/internal/faketime"
+	"github.com/locker/locker/internal/servertest/pgtest"
+)
+
+// deploymentsAtOnce limits those that wait in real time. With more, their servers and scenes starve each other.
+const deploymentsAtOnce = 3
+
+// playSlowScenes runs a subtest for each backend. Those in fake time run first and alone, as faketime.Test requires.
+func playSlowScenes(t *testing.T, play func(*testing.T, backend)) {
+	t.Helper()
+	run := func(b backend) { t.Run(b.name, func(t *testing.T) { play(t, b) }) }
+	for _, b := range backends {
+		if b.fakeTime {
+			run(b)
+		}
+	}
+	var all sync.WaitGroup
+	places := make(chan struct{}, deploymentsAtOnce)
+	for _, b := range backends {
+		if !b.fakeTime {
+			places <- struct{}{}
+			all.Go(func() {
+				defer func() { <-places }()
+				run(b)
+			})
+		}
+	}
+	all.Wait()
+}
+
+// inFakeTime calls play on a fake clock, with a copy of d whose rival and scenes are on that clock too.
+func (d *deployment) inFakeTime(t *testing.T, play func(*testing.T, *deployment)) {
+	t.Helper()
+	faketime.Test(t, func(t *testing.T) {
+		t.Cleanup(func() { time.Sleep(time.Minute) }) // the clock stops with the test, and pgx closes in the background
+		inBubble := *d
+		inBubble.fakeTime = true
+		inBubble.openRival(t)
+		play(t, &inBubble)
+	})
+}
+
+// pipes is a wiring for PostgreSQL on a fake clock, which an idle socket would stop.
+type pipes struct{ closed bool }
+
+func (*pipes) dialServer(ctx context.Context, addr string) (net.Conn, error) {
+	return pgtest.DialInFakeTime(ctx, addr)
+}
+
+func (p *pipes) pair(_ context.Context, server net.Addr) (near, far net.Conn, err error) {
+	if p.closed {
+		return nil, nil, net.ErrClosed
+	}
+	near, far = net.Pipe()
+	return pipe{near, server}, far, nil
+}
+
+func (p *pipes) close() { p.closed = true }
+
+// pipe is like socket.
+type pipe struct {
+	net.Conn
+	server net.Addr
+}
+
+func (p pipe) RemoteAddr() net.Addr { return p.server }
+
+func (p pipe) Read(data []byte) (int, error) {
+	n, err := p.Conn.Read(data)
+	return n, asSocketError("read", err)
+}
+
+func (p pipe) Write(data []byte) (int, error) {
+	n, err := p.Conn.Write(data)
+	return n, asSocketError("write", err)
+}
+
+// asSocketError replaces the error of a closed pipe, which no driver knows.
+func asSocketError(op string, err error) error {
+	if errors.Is(err, io.ErrClosedPipe) {
+		return &net.OpError{Op: op, Net: "tcp", Err: syscall.EPIPE}
+	}
+	return err
+}

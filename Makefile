@@ -2,7 +2,7 @@
 # their own, so that they raise no version in go.mod, and are built into bin/.
 
 .DEFAULT_GOAL := help
-.PHONY: help setup setup-long test-short test test-all test-long test-modules cover check vulncheck images mmdebstrap test-containers test-mysql test-matrix bench torture model mutate mutate-safety tidy update
+.PHONY: help servers setup setup-long test-short test test-all test-long test-modules cover lint check vulncheck images mmdebstrap test-containers test-mysql test-matrix bench torture model mutate mutate-safety tidy update
 .NOTPARALLEL: # many tests depend on timing
 
 NESTED := bench containers examples/recipes internal/test/drivers lockerotel s3backend
@@ -24,39 +24,49 @@ images torture bin/actionlint bin/golangci-lint bin/govulncheck bin/vet: export 
 help: ## show this list
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "make %-17s%s\n", $$1, $$2 }' $(MAKEFILE_LIST)
 
-setup: bin/etcd ## install what the tests need (Debian, Ubuntu; elsewhere it says what to install)
+# $(call install,PACKAGES,WHAT) installs Debian's or Ubuntu's packages. Elsewhere it says what to install.
+install = \
+	if ! command -v apt-get >/dev/null; then echo "$@: install $(2) with your system's package manager" >&2; exit 1; fi; \
+	if [ "$$(id -u)" -ne 0 ]; then sudo=sudo; fi; \
+	export DEBIAN_FRONTEND=noninteractive; \
+	$$sudo apt-get update -q; \
+	$$sudo apt-get install -q -y --no-install-recommends $(1)
+SERVER_NAMES := PostgreSQL 14 or later, PgBouncer, MariaDB, and Redis 6.2 or later, or Valkey,
+
+servers: bin/etcd
 	@set -e; \
 	missing=; \
 	command -v redis-server >/dev/null || command -v valkey-server >/dev/null || missing=redis-server; \
 	command -v initdb >/dev/null || ls /usr/lib/postgresql/*/bin/initdb >/dev/null 2>&1 || missing="$$missing postgresql"; \
 	command -v pgbouncer >/dev/null || [ -x /usr/sbin/pgbouncer ] || missing="$$missing pgbouncer"; \
 	command -v mariadb-install-db >/dev/null || missing="$$missing mariadb-server"; \
-	command -v "$$(go env CC)" >/dev/null || missing="$$missing gcc libc6-dev"; \
 	if [ -z "$$missing" ]; then exit 0; fi; \
-	if ! command -v apt-get >/dev/null; then \
-		echo "setup: install a C compiler (for the race detector), PostgreSQL 14 or later, PgBouncer, MariaDB, and Redis 6.2 or later, or Valkey, with your system's package manager" >&2; exit 1; \
-	fi; \
-	if [ "$$(id -u)" -ne 0 ]; then sudo=sudo; fi; \
-	export DEBIAN_FRONTEND=noninteractive; \
-	$$sudo apt-get update -q; \
-	$$sudo apt-get install -q -y --no-install-recommends $$missing
+	$(call install,$$missing,$(SERVER_NAMES))
+
+setup: servers ## install the servers, and a C compiler for the race detector (Debian, Ubuntu; elsewhere it says what to install)
+	@set -e; \
+	if command -v "$$(go env CC)" >/dev/null; then exit 0; fi; \
+	$(call install,gcc libc6-dev,a C compiler)
 
 setup-long: setup bin/kube-apiserver bin/versitygw ## also build the servers that only the long tests need
 
-# CI=true gives the conformance suite the wider time limits that the race detector needs. make check vets.
-TEST := CI=true go test -vet=off -race -shuffle=on -p 1 -parallel 4
-WITH_SERVERS := PATH="$(CURDIR)/bin:$$PATH" $(TEST) -timeout 20m
+# CI=true gives the conformance suite the wider time limits that a busy machine needs. make lint vets.
+TEST := CI=true go test -vet=off -parallel 4
+WITH_SERVERS := PATH="$(CURDIR)/bin:$$PATH" $(TEST) -race -shuffle=on -p 1 -timeout 20m
 LONG_TEST := LOCKER_TEST_LONG=1 $(WITH_SERVERS)
 # DEFERRED names the list of the tests that make test has left out (see internal/servertest/deferred.go).
 REST_OF_TESTS := $(if $(DEFERRED),LOCKER_TEST_LONG=deferred $(WITH_SERVERS) -run "$$(sort -u $(DEFERRED) | paste -sd '|' -)",$(LONG_TEST))
 
 test-short: ## short tier: run the tests that need no server
-	CI=true go test -vet=off -short -parallel 4 ./...
+	$(TEST) -short ./...
 
-test: setup ## standard tier: also run those on single servers, with the race detector
-	@# The tests run one package at a time, but they and the command can be compiled on all processors.
-	go list -race -test -export -f '{{""}}' ./...
-	CGO_ENABLED=0 go build -o /dev/null ./cmd/locker
+# Only the race detector needs cgo. Without it, the tests share their compiled packages with the command.
+RACE := $(filter -race -race=true,$(shell go env GOFLAGS))
+test: export CGO_ENABLED := $(if $(RACE),1,0)
+test: $(if $(RACE),setup,servers) ## standard tier: also run those on single servers; GOFLAGS=-race adds the race detector
+	@# Compile first, so that the compiler delays no test. Some tests build the command.
+	go list -test -export -f '{{""}}' ./...
+	CGO_ENABLED=0 go build -race=false -o /dev/null ./cmd/locker
 	$(TEST) ./...
 
 test-all: test test-long test-modules torture test-containers test-mysql ## long tier: run everything
@@ -65,20 +75,47 @@ test-all: test test-long test-modules torture test-containers test-mysql ## long
 TIERED = $(shell go list -f '{{.ImportPath}} {{.TestImports}} {{.XTestImports}}' ./... | awk '/internal\/servertest/ { print $$1 }')
 # Packages run two at a time, with their own kind: tests on a fake clock keep a processor busy but do not mind delays,
 # and tests on servers mostly wait. Those that build programs or keep both processors busy run alone.
-FAKE_CLOCK := job conformance/internal/mutation internal/test/client
-ALONE := kubebackend redisbackend sqlbackend internal/command internal/test/compat internal/test/routine torture
-WAITING = $(filter-out $(addprefix %/locker/,$(FAKE_CLOCK) $(ALONE)),$(TIERED))
+FAKE_CLOCK := ./job ./conformance/internal/mutation ./internal/test/client
+ON_KUBERNETES := ./kubebackend ./internal/command ./torture
+ALONE := ./redisbackend ./sqlbackend ./internal/test/compat ./internal/test/routine $(ON_KUBERNETES)
+import_paths = $(patsubst ./%,github.com/locker/locker/%,$(1))
+WAITING = $(filter-out $(call import_paths,$(FAKE_CLOCK) $(ALONE)),$(TIERED))
 # The command's tests of signals and terminals run again with the supervisor that macOS gets.
 SIGNAL_FILES := $(patsubst %,internal/command/%_test.go,group jobs run suspend terminal tree)
 SIGNAL_TESTS = TestStoppedJobIsUnfinished|$(shell grep -ho '^func Test[A-Za-z0-9]*' $(SIGNAL_FILES) | cut -d ' ' -f 2 | paste -sd '|' -)
 
-test-long: setup bin/kube-apiserver ## run the long tier of the root module
+# The nightly workflow has a job for each part.
+LONG_PARTS := $(addprefix test-long-,others redis sql kubernetes compat routine)
+.PHONY: $(LONG_PARTS)
+
+ifdef PKG
+test-long: setup $(if $(filter $(call import_paths,$(ON_KUBERNETES)),$(shell go list $(PKG))),bin/kube-apiserver)
+	$(LONG_TEST) $(PKG)
+else
+test-long: $(LONG_PARTS) ## run the long tier of the root module, or of PKG=./sqlbackend
+endif
+
+test-long-others: setup
 	$(REST_OF_TESTS) -p 2 $(or $(WAITING),./...)
-	$(REST_OF_TESTS) -p 2 $(addprefix ./,$(FAKE_CLOCK))
-	$(REST_OF_TESTS) $(addprefix ./,$(ALONE))
+	$(REST_OF_TESTS) -p 2 $(FAKE_CLOCK)
 	$(LONG_TEST) -tags locker_portable ./filebackend
+
+test-long-redis: setup
+	$(REST_OF_TESTS) ./redisbackend
+
+test-long-sql: setup
+	$(REST_OF_TESTS) ./sqlbackend
+
+test-long-kubernetes: setup bin/kube-apiserver
+	$(REST_OF_TESTS) $(ON_KUBERNETES)
 	$(LONG_TEST) -tags locker_portable -run '^($(SIGNAL_TESTS))$$' ./internal/command
+
+test-long-compat: setup
+	$(REST_OF_TESTS) ./internal/test/compat
 	$(LONG_TEST) -tags locker_portable -run TestMixedVersions/file ./internal/test/compat
+
+test-long-routine: setup
+	$(REST_OF_TESTS) ./internal/test/routine
 
 test-modules: setup-long ## run the long tier of the nested modules
 	set -e; for module in s3backend lockerotel examples/recipes internal/test/drivers; do (cd $$module && $(LONG_TEST) ./...); done
@@ -104,16 +141,18 @@ CROSS_VET := bin/vet -scannererr=false -sqlrowserr=false
 
 UNTIDY := { echo "check: a go.mod or go.sum is out of date: run make tidy" >&2; exit 1; }
 
-check: bin/actionlint bin/golangci-lint bin/vet ## vet and lint every module and the workflow, and check formatting and go.mod
-	for module in $(PLAIN_MODULES); do go -C $$module mod tidy -diff || $(UNTIDY); done
-	s3backend/tidy.sh -diff || $(UNTIDY)
-	bin/actionlint .github/workflows/*.yml
+lint: bin/golangci-lint ## vet and lint every module, and check formatting
 	bin/golangci-lint fmt --diff
 	$(LINT) ./...
 	set -e; for module in . $(NESTED); do go -C $$module vet -race ./...; done
+	set -e; for module in $(NESTED); do (cd $$module && $(LINT) --new-from-rev $(RELEASE) ./...); done
+
+check: lint bin/actionlint bin/vet ## also vet for macOS and Windows, and check the workflow and go.mod
+	for module in $(PLAIN_MODULES); do go -C $$module mod tidy -diff || $(UNTIDY); done
+	s3backend/tidy.sh -diff || $(UNTIDY)
+	bin/actionlint .github/workflows/*.yml
 	GOOS=darwin GOARCH=arm64 $(CROSS_VET) ./...
 	GOOS=windows GOARCH=amd64 $(CROSS_VET) ./...
-	set -e; for module in $(NESTED); do (cd $$module && $(LINT) --new-from-rev $(RELEASE) ./...); done
 
 vulncheck: bin/govulncheck ## look for known vulnerabilities in the published modules; needs vuln.go.dev, or FLAGS="-db URL"
 	@failed=0; \
@@ -129,10 +168,7 @@ images: mmdebstrap ## build server images instead of pulling them (Debian, Ubunt
 mmdebstrap:
 	@set -e; \
 	if command -v mmdebstrap >/dev/null || ! command -v apt-get >/dev/null; then exit 0; fi; \
-	if [ "$$(id -u)" -ne 0 ]; then sudo=sudo; fi; \
-	export DEBIAN_FRONTEND=noninteractive; \
-	$$sudo apt-get update -q; \
-	$$sudo apt-get install -q -y --no-install-recommends mmdebstrap uidmap debian-archive-keyring gpg
+	$(call install,mmdebstrap uidmap debian-archive-keyring gpg)
 
 test-containers: ## run the tests in containers, on the images that LOCKER_TEST_{REDIS,ETCD,POSTGRES}_IMAGE name, or the defaults
 	@docker version --format 'Docker {{.Server.Version}}'
@@ -179,7 +215,7 @@ update: ## regenerate the other golden files and docs/command.md; review the dif
 	go test ./internal/command -count=1 -run '^TestDocument$$' -update
 
 bin/etcd: tools/etcd/go.mod tools/etcd/go.sum
-	CGO_ENABLED=0 go build -C tools/etcd -o $(CURDIR)/bin/etcd go.etcd.io/etcd/server/v3
+	CGO_ENABLED=0 go build -C tools/etcd -race=false -o $(CURDIR)/bin/etcd go.etcd.io/etcd/server/v3
 	@touch $@
 
 bin/kube-apiserver: tools/kube-apiserver/go.mod tools/kube-apiserver/go.sum

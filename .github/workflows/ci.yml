@@ -22,13 +22,14 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        # A change gets the quick stages. A nightly or manual run gets the others.
+        # A change gets the gate. A nightly or manual run gets the full tier.
         stage: >-
           ${{ fromJSON((github.event_name == 'pull_request' || github.event_name == 'push')
-          && '["check", "test"]'
-          || '["long", "modules", "torture", "containers"]') }}
+          && '["gate"]'
+          || '["check", "test", "plain", "long-others", "long-redis", "long-sql", "long-kubernetes", "long-compat",
+          "long-routine", "modules", "torture", "containers"]') }}
     runs-on: ubuntu-24.04
-    timeout-minutes: 90
+    timeout-minutes: 45
     steps:
       - uses: actions/checkout@v6
         with:

@@ -71,9 +71,10 @@ func needsLinuxSupervisor(t *testing.T) {
 	}
 }
 
-// build builds the command as docs/operating.md recommends.
+// build builds the command as docs/operating.md recommends. That is without cgo, and so without the race
+// detector, even if GOFLAGS asks for it.
 func build(path string, flags ...string) error {
-	args := append([]string{"build", "-buildvcs=false", "-ldflags=-s", "-o", path}, append(flags, "../../cmd/locker")...)
+	args := append([]string{"build", "-buildvcs=false", "-race=false", "-ldflags=-s", "-o", path}, append(flags, "../../cmd/locker")...)
 	cmd := exec.CommandContext(context.Background(), "go", args...)
 	cmd.Env = append(os.Environ(), "CGO_ENABLED=0")
 	if out, err := cmd.CombinedOutput(); err != nil {

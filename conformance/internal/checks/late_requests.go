@@ -166,7 +166,8 @@ func lateByAMoment(t *trial) {
 		return queued
 	}
 
-	// On a slow network, a small pool cannot serve all callers in time. It must then serve a few.
+	// On a slow network, a small pool cannot serve all callers in time. A few callers then play all
+	// cases again, so that a call which hangs for another reason is found as often.
 	cases := t.many(48)
 	var queued atomic.Bool
 	t.parallel(cases, func(i int) {
@@ -176,8 +177,8 @@ func lateByAMoment(t *trial) {
 	})
 	if queued.Load() {
 		const fewCallers = 3
-		t.Logf("calls timed out with %d callers, so the check went on with %d", parallelCalls, fewCallers)
-		t.parallelBy(fewCallers, parallelCalls, func(i int) { race(cases+i, false) })
+		t.Logf("calls timed out with %d callers, so the check started over with %d", parallelCalls, fewCallers)
+		t.parallelBy(fewCallers, cases, func(i int) { race(cases+i, false) })
 	}
 }
 

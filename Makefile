@@ -61,7 +61,7 @@ test-short: ## short tier: run the tests that need no server
 	$(TEST) -short ./...
 
 # Only the race detector needs cgo. Without it, the tests share their compiled packages with the command.
-RACE := $(filter -race -race=true,$(shell go env GOFLAGS))
+RACE := $(filter -race -race=true,$(GOFLAGS) $(shell go env GOFLAGS))
 test: export CGO_ENABLED := $(if $(RACE),1,0)
 test: $(if $(RACE),setup,servers) ## standard tier: also run those on single servers; GOFLAGS=-race adds the race detector
 	@# Compile first, so that the compiler delays no test. Some tests build the command.
@@ -69,7 +69,9 @@ test: $(if $(RACE),setup,servers) ## standard tier: also run those on single ser
 	CGO_ENABLED=0 go build -race=false -o /dev/null ./cmd/locker
 	$(TEST) ./...
 
-test-all: test test-long test-modules torture test-containers test-mysql ## long tier: run everything
+test-all: ## long tier: run everything, with the race detector
+	GOFLAGS="$$(go env GOFLAGS) -race -shuffle=on" $(MAKE) test
+	$(MAKE) test-long test-modules torture test-containers test-mysql
 
 # Only a package whose tests import servertest can have more to run than make test has.
 TIERED = $(shell go list -f '{{.ImportPath}} {{.TestImports}} {{.XTestImports}}' ./... | awk '/internal\/servertest/ { print $$1 }')
@@ -92,7 +94,8 @@ ifdef PKG
 test-long: setup $(if $(filter $(call import_paths,$(ON_KUBERNETES)),$(shell go list $(PKG))),bin/kube-apiserver)
 	$(LONG_TEST) $(PKG)
 else
-test-long: $(LONG_PARTS) ## run the long tier of the root module, or of PKG=./sqlbackend
+test-long: setup bin/kube-apiserver ## run the long tier of the root module, or of PKG=./sqlbackend
+	$(MAKE) --keep-going $(LONG_PARTS)
 endif
 
 test-long-others: setup
@@ -141,16 +144,16 @@ CROSS_VET := bin/vet -scannererr=false -sqlrowserr=false
 
 UNTIDY := { echo "check: a go.mod or go.sum is out of date: run make tidy" >&2; exit 1; }
 
-lint: bin/golangci-lint ## vet and lint every module, and check formatting
+lint: bin/actionlint bin/golangci-lint ## vet and lint every module and the workflow, and check formatting and go.mod
+	for module in $(PLAIN_MODULES); do go -C $$module mod tidy -diff || $(UNTIDY); done
+	s3backend/tidy.sh -diff || $(UNTIDY)
+	bin/actionlint .github/workflows/*.yml
 	bin/golangci-lint fmt --diff
 	$(LINT) ./...
 	set -e; for module in . $(NESTED); do go -C $$module vet -race ./...; done
 	set -e; for module in $(NESTED); do (cd $$module && $(LINT) --new-from-rev $(RELEASE) ./...); done
 
-check: lint bin/actionlint bin/vet ## also vet for macOS and Windows, and check the workflow and go.mod
-	for module in $(PLAIN_MODULES); do go -C $$module mod tidy -diff || $(UNTIDY); done
-	s3backend/tidy.sh -diff || $(UNTIDY)
-	bin/actionlint .github/workflows/*.yml
+check: lint bin/vet ## run make lint, and vet for macOS and Windows
 	GOOS=darwin GOARCH=arm64 $(CROSS_VET) ./...
 	GOOS=windows GOARCH=amd64 $(CROSS_VET) ./...
 

@@ -22,9 +22,9 @@ require_passed() {
 	done
 }
 
-# require_suite DIR TEST [CHECKS] runs a conformance suite, or its matching checks.
+# require_suite BACKEND DIR TEST [CHECKS] runs a conformance suite, or its matching checks.
 require_suite() {
-	local dir=$1 test=$2 checks=${3:-.}
+	local backend=$1 dir=$2 test=$3 checks=${4:-.}
 	mark_log
 	run_named "$dir" "^$test\$/$checks"
 	require_passed "$test"
@@ -32,13 +32,18 @@ require_suite() {
 		echo "ci: no check of $test ran"
 		return 1
 	fi
-	require_exercised "$dir" "$test"
+	require_exercised "$backend" "$dir" "$test"
 }
 
-# require_exercised DIR TEST gives each check that was not exercised since mark_log one more run, alone.
+# require_exercised BACKEND DIR TEST gives each check that was not exercised since mark_log one more run, alone.
 require_exercised() {
-	local dir=$1 test=$2 check
-	for check in $(not_exercised); do
+	local backend=$1 dir=$2 test=$3 skip check
+	for skip in $(not_exercised); do
+		check=${skip#"$backend":}
+		if [ "$check" = "$skip" ]; then
+			echo "ci: $skip was not exercised, and .ci/run does not know its test"
+			return 1
+		fi
 		if grep -q "^$test/$check " .ci/not-exercised; then continue; fi
 		echo "ci: $test/$check was not exercised, and runs again alone"
 		run_named "$dir" "^$test\$/^$check\$"
@@ -48,4 +53,5 @@ require_exercised() {
 
 mark_log() { logged=$(wc -l <"$LOCKER_CONFORMANCE_REPEATS"); }
 
-not_exercised() { awk -v logged="$logged" 'NR > logged && /^[^\t]/ && $3 == "skipped:" { print $2 }' "$LOCKER_CONFORMANCE_REPEATS"; }
+# not_exercised prints BACKEND:CHECK for each skip.
+not_exercised() { awk -v logged="$logged" 'NR > logged && /^[^\t]/ && $3 == "skipped:" { print $1 $2 }' "$LOCKER_CONFORMANCE_REPEATS"; }

@@ -61,7 +61,7 @@ func Standard(tb testing.TB) {
 func Long(tb testing.TB) {
 	tb.Helper()
 	if !RunsLong(tb) {
-		tb.Skip("long test: set LOCKER_TEST_LONG=1, or use make test-all")
+		tb.Skip("long test: set LOCKER_TEST_LONG=1, or use make test-long PKG=…")
 	}
 	longTests.Store(tb.Name(), true)
 }

@@ -36,7 +36,7 @@ const (
 )
 
 // network carries one client's connections. Unlike conformance.Network, it tells the servers apart,
-// and gives the client real sockets, which drivers probe before they reuse them.
+// and in real time gives the client real sockets, which drivers probe before they reuse them.
 type network struct {
 	reject  func(request []byte) (reply []byte)
 	wiring  wiring

@@ -46,6 +46,15 @@ func wrap(op, key string, err error) error {
 	return backend.Wrap(name, op, key, markOutage(err))
 }
 
+// wrapInTx is wrap for a statement in the caller's transaction, which does not run on a session of ours.
+func wrapInTx(op, key string, err error) error {
+	if pgerr.Code(err) != wire.UnknownStatement {
+		return wrap(op, key, err)
+	}
+	return backend.Wrap(name, op, key, fmt.Errorf("a prepared statement was lost, probably by a connection pooler: "+
+		"add default_query_exec_mode=exec to the URL of this transaction's pool: %w", err))
+}
+
 // markOutage makes an outage match [locker.ErrUnavailable].
 func markOutage(err error) error {
 	if err != nil && unavailable(err) {

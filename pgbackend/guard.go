@@ -60,5 +60,5 @@ func guard(ctx context.Context, exec locker.Tx, key string, token uint64) error 
 	case err == nil && rows == 0:
 		return fmt.Errorf("%w: %q was written with a greater token than %d", locker.ErrStaleToken, key, token)
 	}
-	return wrap("guard", key, err)
+	return wrapInTx("guard", key, err)
 }

@@ -61,7 +61,7 @@ func lockTx(ctx context.Context, exec locker.Tx, prefix, key string) error {
 	case err == nil && rows == 0:
 		err = explainRefusal(ctx, exec)
 	}
-	return wrap("acquire", key, err)
+	return wrapInTx("acquire", key, err)
 }
 
 // explainRefusal returns the reason why [query.LockTx] has taken no lock. It asks for the isolation

@@ -102,5 +102,5 @@ const KeepsSnapshot = `SELECT true WHERE ` + keepsSnapshot
 const keepsSnapshot = `current_setting('transaction_isolation') IN ('repeatable read', 'serializable')`
 
 // Guard records token $2 for key $1. It affects no row if a higher token is recorded.
-const Guard = `INSERT INTO locker_guards AS g VALUES ($1, $2)
+const Guard = `INSERT INTO locker_guards AS g (key, token) VALUES ($1, $2)
 	ON CONFLICT (key) DO UPDATE SET token = excluded.token WHERE g.token <= excluded.token`

@@ -3,6 +3,7 @@ package sqlbackend_test
 import (
 	"context"
 	"database/sql"
+	"errors"
 	"fmt"
 	"log"
 	"time"
@@ -34,6 +35,46 @@ func ExampleGuardedTx() {
 	}
 	err = client.Do(ctx, "order/42", func(ctx context.Context, lock *locker.Lock) error {
 		return sqlbackend.GuardedTx(ctx, db, sqlbackend.Postgres, lock, update)
+	}, locker.WithMaxHold(20*time.Second))
+	fmt.Println("error:", err)
+	// Output: error: <nil>
+}
+
+func ExampleGuardedTxAll() {
+	ctx := context.Background()
+	db, err := sql.Open("pgx", databaseURL)
+	if err != nil {
+		log.Fatal(err)
+	}
+	defer db.Close()
+	if _, err := db.ExecContext(ctx, sqlbackend.PostgresGuardTable+`;
+		CREATE TABLE IF NOT EXISTS wallets (id text PRIMARY KEY, balance bigint);
+		INSERT INTO wallets VALUES ('wallet/7', 100), ('wallet/3', 0) ON CONFLICT DO NOTHING`); err != nil {
+		log.Fatal(err)
+	}
+	client, err := locker.Open(ctx, "mem://wallets") // in production, the URL of your lock server
+	if err != nil {
+		log.Fatal(err)
+	}
+	defer client.Shutdown(context.Background())
+
+	from, to, amount := "wallet/7", "wallet/3", 10
+	transfer := func(ctx context.Context, tx *sql.Tx) error {
+		var balance int
+		if err := tx.QueryRowContext(ctx, "SELECT balance FROM wallets WHERE id = $1", from).Scan(&balance); err != nil {
+			return err
+		}
+		if balance < amount {
+			return errors.New("insufficient funds")
+		}
+		if _, err := tx.ExecContext(ctx, "UPDATE wallets SET balance = $2 WHERE id = $1", from, balance-amount); err != nil {
+			return err
+		}
+		const credit = "UPDATE wallets SET balance = balance + $2 WHERE id = $1 RETURNING balance"
+		return tx.QueryRowContext(ctx, credit, to, amount).Scan(&balance) // fails if there is no such wallet
+	}
+	err = client.DoAll(ctx, []string{from, to}, func(ctx context.Context, locks map[string]*locker.Lock) error {
+		return sqlbackend.GuardedTxAll(ctx, db, sqlbackend.Postgres, locks, transfer)
 	}, locker.WithMaxHold(20*time.Second))
 	fmt.Println("error:", err)
 	// Output: error: <nil>

@@ -5,6 +5,7 @@ import (
 	"context"
 	"database/sql"
 	"errors"
+	"sync"
 
 	"github.com/locker/locker"
 	"github.com/locker/locker/internal/backend"
@@ -23,6 +24,17 @@ type TxBeginner interface {
 // lock, and limit its time with [locker.WithMaxHold]. The database needs [PostgresGuardTable] or
 // [MySQLGuardTable].
 //
+// The function must not commit, and must return every error of its statements. On MySQL and MariaDB
+// it must run no DDL. There TRUNCATE commits and a deadlock rolls back, and later statements then run
+// unguarded.
+//
+// Do not nest GuardedTx: the inner call waits for the outer one. Pass the transaction down instead.
+//
+// The guard's row is found by the key alone, without the URL's prefix. So services that share a
+// database must use different keys.
+//
+// If the context ends before the commit, a [*sql.Conn] to PostgreSQL is no longer usable.
+//
 // On a frozen database, no context ends a call of lib/pq, and MySQL's driver needs a readTimeout to end a
 // commit or a rollback.
 //
@@ -31,23 +43,82 @@ type TxBeginner interface {
 //
 // The transaction has the default isolation level. For another, begin it yourself and call Guard.
 func GuardedTx(ctx context.Context, db TxBeginner, dialect Dialect, lock *locker.Lock, fn func(context.Context, *sql.Tx) error) error {
-	if err := backend.CheckGuardedLock(string(dialect), lock); err != nil {
-		return err
-	}
-	tx, err := db.BeginTx(ctx, nil)
+	return GuardedTxAll(ctx, db, dialect, map[string]*locker.Lock{"": lock}, fn)
+}
+
+// GuardedTxAll is like [GuardedTx] for the locks that [locker.Client.DoAll] passes to its work. It presents
+// every token before it calls fn, in the order of the keys, so that two calls cannot deadlock in their
+// guards. The map must not be empty.
+func GuardedTxAll(ctx context.Context, db TxBeginner, dialect Dialect, locks map[string]*locker.Lock, fn func(context.Context, *sql.Tx) error) error {
+	ordered, err := backend.LocksToGuard(string(dialect), locks)
 	if err != nil {
 		return err
 	}
-	defer func() { _ = tx.Rollback() }() // does nothing after a commit
-	if err := Guard(ctx, tx, dialect, lock.Key(), lock.Token()); err != nil {
+	tx, end, err := begin(ctx, db, dialect)
+	if err != nil {
 		return err
+	}
+	committed := false
+	defer func() { end(committed) }()
+	for _, lock := range ordered {
+		if err := Guard(ctx, tx, dialect, lock.Key(), lock.Token()); err != nil {
+			return err
+		}
 	}
 	if err := fn(ctx, tx); err != nil {
 		return err
 	}
+	if err := ctx.Err(); err != nil {
+		return err
+	}
 	err = tx.Commit()
-	if errors.Is(err, sql.ErrTxDone) { // package sql rolls back when ctx ends
+	committed = err == nil
+	if errors.Is(err, sql.ErrTxDone) { // it is rolled back when ctx ends
 		return cmp.Or(ctx.Err(), err)
 	}
 	return err
+}
+
+// singleConn is a [*sql.Conn], or a type that embeds one.
+type singleConn interface {
+	TxBeginner
+	Raw(func(driverConn any) error) error
+	Close() error
+}
+
+// begin begins a transaction that is rolled back when ctx ends. The caller must call end, which rolls
+// back unless it has committed. Nothing can commit the transaction after that.
+//
+// Package sql rolls back in the background, and Tx.Rollback does not wait for that. On a single
+// connection, the next transaction could overtake that rollback, and commit the failed work.
+func begin(ctx context.Context, db TxBeginner, dialect Dialect) (tx *sql.Tx, end func(committed bool), err error) {
+	conn, single := db.(singleConn)
+	if single && dialect == MySQL && ctx.Err() == nil {
+		return beginOnMySQLConn(ctx, conn)
+	}
+	tx, err = db.BeginTx(ctx, nil)
+	return tx, func(committed bool) {
+		inBackground := !committed && errors.Is(tx.Rollback(), sql.ErrTxDone) && ctx.Err() != nil
+		if single && inBackground {
+			_ = conn.Close() // PostgreSQL's drivers give up the connection in that rollback anyway
+		}
+	}, err
+}
+
+// beginOnMySQLConn keeps the connection usable. It hides the end of ctx from package sql, and rolls back
+// by itself.
+func beginOnMySQLConn(ctx context.Context, conn singleConn) (tx *sql.Tx, end func(committed bool), err error) {
+	beginning, abort := context.WithCancel(context.WithoutCancel(ctx))
+	stopAbort := context.AfterFunc(ctx, abort)
+	tx, err = conn.BeginTx(beginning, nil)
+	stopAbort()
+	if err != nil {
+		return nil, nil, cmp.Or(ctx.Err(), err)
+	}
+	rollback := sync.OnceFunc(func() { _ = tx.Rollback() }) // a second caller waits for the first
+	stop := context.AfterFunc(ctx, rollback)
+	return tx, func(bool) {
+		stop()
+		rollback() // does nothing after a commit
+	}, nil
 }

@@ -130,8 +130,9 @@ func trials() []trial {
 }
 
 // TestInterruptions interrupts each recipe in every way at every step, while another host competes
-// for the same order.
+// for the same order. Transfers among several keys come first.
 func TestInterruptions(t *testing.T) {
+	t.Run("transfers", testTransfers)
 	servers := startServers(t)
 	// Many scenes wait for a recipe's timeout, and t.Parallel would run only a few at once.
 	var scenes sync.WaitGroup

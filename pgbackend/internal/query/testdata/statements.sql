@@ -284,5 +284,5 @@ SELECT pg_terminate_backend(4711) FROM pg_locks WHERE locktype = 'advisory' AND 
 	WHERE NOT (current_setting('transaction_isolation') IN ('repeatable read', 'serializable')) AND NOT pg_is_in_recovery();
 
 -- Guard.
-INSERT INTO locker_guards AS g VALUES ($1, $2)
+INSERT INTO locker_guards AS g (key, token) VALUES ($1, $2)
 	ON CONFLICT (key) DO UPDATE SET token = excluded.token WHERE g.token <= excluded.token;

@@ -4,9 +4,11 @@ import (
 	"context"
 	"errors"
 	"net"
+	"sync"
 	"time"
 
 	"github.com/jackc/pgx/v5"
+	"github.com/jackc/pgx/v5/pgxpool"
 
 	"github.com/locker/locker"
 	"github.com/locker/locker/internal/backend"
@@ -24,11 +26,12 @@ type TxBeginner interface {
 //
 // The lock may come from any backend, but must not be shared. Pass the context of the work under that
 // lock, and limit its time with [locker.WithMaxHold]. The database needs [GuardTable]. If the context
-// ends and fn does not return, GuardedTx closes the connection, which ends the transaction.
+// ends and fn does not return promptly, GuardedTx closes the connection, which ends the transaction.
 //
 // The function must not commit, and must return every error of its statements.
 //
-// Do not nest GuardedTx: the inner call waits for the outer one. Pass the transaction down instead.
+// Do not nest GuardedTx, but pass the transaction down. An inner call with the same key waits for the
+// outer one. On a single connection, it commits the outer one's work.
 //
 // The guard's row is found by the key alone, without the URL's prefix. So services that share a
 // database must use different keys.
@@ -42,49 +45,76 @@ func GuardedTx(ctx context.Context, db TxBeginner, lock *locker.Lock, fn func(co
 }
 
 // GuardedTxAll is like [GuardedTx] for the locks that [locker.Client.DoAll] passes to its work. It presents
-// every token before it calls fn, in the order of the keys, so that two calls cannot deadlock in their
-// guards. The map must not be empty.
+// every token before it calls fn, in the order of the keys, so that opposite transfers do not
+// deadlock. The map must not be empty.
 func GuardedTxAll(ctx context.Context, db TxBeginner, locks map[string]*locker.Lock, fn func(context.Context, pgx.Tx) error) error {
 	ordered, err := backend.LocksToGuard(name, locks)
 	if err != nil {
 		return err
 	}
-	return pgx.BeginTxFunc(ctx, db, pgx.TxOptions{}, func(tx pgx.Tx) (err error) {
+	return pgx.BeginTxFunc(ctx, db, pgx.TxOptions{}, func(tx pgx.Tx) error {
 		for _, lock := range ordered {
 			if err := Guard(ctx, tx, lock.Key(), lock.Token()); err != nil {
 				return err
 			}
 		}
-		stop := abortIfHung(ctx, tx)
-		defer func() {
-			if aborted := stop(); aborted && (err == nil || errors.Is(err, net.ErrClosed)) {
-				err = ctx.Err() // the cause
-			}
-		}()
-		return fn(ctx, tx)
+		if !hasSocket(db, tx) {
+			return fn(ctx, tx)
+		}
+		watched := watch(ctx, tx)
+		defer watched.stop() // if fn panics
+		err := fn(ctx, watched)
+		if aborted := watched.stop(); aborted && (err == nil || errors.Is(err, net.ErrClosed)) {
+			return ctx.Err() // the cause
+		}
+		return err
 	})
+}
+
+// hasSocket reports whether tx is one of pgx's own. The method Conn of a mock may panic.
+func hasSocket(db TxBeginner, tx pgx.Tx) bool {
+	switch db.(type) {
+	case *pgx.Conn, *pgxpool.Conn:
+		return true
+	}
+	_, pooled := tx.(*pgxpool.Tx)
+	return pooled
 }
 
 // hungAfter gives a function that heeds its context the time to return that context's error.
 const hungAfter = 250 * time.Millisecond
 
-// abortIfHung closes the transaction's connection if ctx ends and stop is not called soon. pgx notices
-// the end of a context only during a call, and of its connection only the socket may be used concurrently.
-func abortIfHung(ctx context.Context, tx pgx.Tx) (stop func() (aborted bool)) {
+// A watchedTx is aborted if its context ends and stop is not called within hungAfter. pgx itself notices
+// the end of a context only during a call.
+type watchedTx struct {
+	pgx.Tx
+	// stop must return before the transaction ends, because a pool then lends the connection to others.
+	stop func() (aborted bool)
+}
+
+func watch(ctx context.Context, tx pgx.Tx) *watchedTx {
+	socket := tx.Conn().PgConn().Conn() // nothing else of a connection may be used concurrently
 	running, returned := context.WithCancel(context.Background())
 	aborted := make(chan bool, 1)
 	stopWatching := context.AfterFunc(ctx, func() {
 		hung := pace.Sleep(running, hungAfter)
-		if hung && tx.Conn() != nil && tx.Conn().PgConn() != nil { // a mock has none
-			_ = tx.Conn().PgConn().Conn().Close()
+		if hung {
+			_ = socket.Close()
 		}
 		aborted <- hung
 	})
-	return func() bool {
+	return &watchedTx{Tx: tx, stop: sync.OnceValue(func() bool {
 		returned()
-		if stopWatching() {
-			return false
-		}
-		return <-aborted // waits, or the pool could lend the connection before it is closed
-	}
+		return !stopWatching() && <-aborted
+	})}
+}
+
+func (tx *watchedTx) Commit(ctx context.Context) error {
+	tx.stop()
+	return tx.Tx.Commit(ctx)
+}
+
+func (tx *watchedTx) Rollback(ctx context.Context) error {
+	tx.stop()
+	return tx.Tx.Rollback(ctx)
 }

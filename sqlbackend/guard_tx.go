@@ -11,7 +11,7 @@ import (
 	"github.com/locker/locker/internal/backend"
 )
 
-// A TxBeginner is a [*sql.DB] or a [*sql.Conn].
+// A TxBeginner is a [*sql.DB] or a [*sql.Conn]. A wrapper of a Conn must embed it.
 type TxBeginner interface {
 	BeginTx(ctx context.Context, opts *sql.TxOptions) (*sql.Tx, error)
 }
@@ -24,16 +24,18 @@ type TxBeginner interface {
 // lock, and limit its time with [locker.WithMaxHold]. The database needs [PostgresGuardTable] or
 // [MySQLGuardTable].
 //
-// The function must not commit, and must return every error of its statements. On MySQL and MariaDB
-// it must run no DDL. There TRUNCATE commits and a deadlock rolls back, and later statements then run
-// unguarded.
+// The function must not commit, and must return every error of its statements. On MySQL and MariaDB it
+// must also run no DDL, such as TRUNCATE. There DDL commits and a deadlock rolls back, and after either
+// the function's statements run unguarded.
 //
-// Do not nest GuardedTx: the inner call waits for the outer one. Pass the transaction down instead.
+// Do not nest GuardedTx, but pass the transaction down. An inner call with the same key waits for the
+// outer one. On a single connection, it commits the outer one's work.
 //
 // The guard's row is found by the key alone, without the URL's prefix. So services that share a
 // database must use different keys.
 //
-// If the context ends before the commit, a [*sql.Conn] to PostgreSQL is no longer usable.
+// If the context ends before the commit, a call on a [*sql.Conn] waits for the rollback. A Conn to
+// PostgreSQL may then be closed.
 //
 // On a frozen database, no context ends a call of lib/pq, and MySQL's driver needs a readTimeout to end a
 // commit or a rollback.
@@ -47,8 +49,8 @@ func GuardedTx(ctx context.Context, db TxBeginner, dialect Dialect, lock *locker
 }
 
 // GuardedTxAll is like [GuardedTx] for the locks that [locker.Client.DoAll] passes to its work. It presents
-// every token before it calls fn, in the order of the keys, so that two calls cannot deadlock in their
-// guards. The map must not be empty.
+// every token before it calls fn, in the order of the keys, so that opposite transfers do not
+// deadlock. The map must not be empty.
 func GuardedTxAll(ctx context.Context, db TxBeginner, dialect Dialect, locks map[string]*locker.Lock, fn func(context.Context, *sql.Tx) error) error {
 	ordered, err := backend.LocksToGuard(string(dialect), locks)
 	if err != nil {
@@ -100,7 +102,7 @@ func begin(ctx context.Context, db TxBeginner, dialect Dialect) (tx *sql.Tx, end
 	return tx, func(committed bool) {
 		inBackground := !committed && errors.Is(tx.Rollback(), sql.ErrTxDone) && ctx.Err() != nil
 		if single && inBackground {
-			_ = conn.Close() // PostgreSQL's drivers give up the connection in that rollback anyway
+			_ = conn.Close() // PostgreSQL's drivers nearly always give it up in that rollback
 		}
 	}, err
 }
@@ -111,7 +113,10 @@ func beginOnMySQLConn(ctx context.Context, conn singleConn) (tx *sql.Tx, end fun
 	beginning, abort := context.WithCancel(context.WithoutCancel(ctx))
 	stopAbort := context.AfterFunc(ctx, abort)
 	tx, err = conn.BeginTx(beginning, nil)
-	stopAbort()
+	if aborted := !stopAbort(); aborted && err == nil { // package sql is rolling back after all
+		_ = conn.Close()
+		return nil, nil, ctx.Err()
+	}
 	if err != nil {
 		return nil, nil, cmp.Or(ctx.Err(), err)
 	}

@@ -100,6 +100,9 @@ type tradeoff struct {
 //     That takes about a second, or longer with thousands of waiters. In 5c341d2 it returned the ErrHeld from before
 //     the outage, however old that was. One silently dead connection has the same effect for the length of a
 //     login, because it looks like a silent server until a new session replies.
+//   - If its context ends, GuardedTx on a *sql.Conn waits for the rollback, even on a frozen database, unlike in 97762b9.
+//     It also closes a Conn of lib/pq that would now and then have survived. Otherwise the next transaction on that
+//     connection could commit the failed work.
 var tradeoffs = []tradeoff{
 	{
 		release3, `^permits/wrapped/free=0/`, requests,

@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/jackc/pgx/v5"
+	"github.com/jackc/pgx/v5/pgconn"
 
 	"github.com/locker/locker/internal/servertest"
 	"github.com/locker/locker/pgbackend"
@@ -35,8 +36,14 @@ func TestHungFunctionDoesNotBlockTheNextHolder(t *testing.T) {
 	secure := strings.Replace(plain, "sslmode=disable", "sslmode=require", 1)
 	next, client := openPgxPool(t, plain), newClient(t)
 	for name, open := range map[string]func(*testing.T) pgbackend.TxBeginner{
-		"pool":     func(t *testing.T) pgbackend.TxBeginner { return openPgxPool(t, plain) },
-		"conn":     func(t *testing.T) pgbackend.TxBeginner { return connectPgx(t, plain) },
+		"pool": func(t *testing.T) pgbackend.TxBeginner { return openPgxPool(t, plain) },
+		"conn": func(t *testing.T) pgbackend.TxBeginner { return connectPgx(t, plain) },
+		"pooled-conn": func(t *testing.T) pgbackend.TxBeginner {
+			conn, err := openPgxPool(t, plain).Acquire(t.Context())
+			servertest.Must(t, err)
+			t.Cleanup(conn.Release)
+			return conn
+		},
 		"pool-tls": func(t *testing.T) pgbackend.TxBeginner { return openPgxPool(t, secure) },
 		"conn-tls": func(t *testing.T) pgbackend.TxBeginner { return connectPgx(t, secure) },
 	} {
@@ -93,6 +100,44 @@ func TestTimelyFunctionKeepsItsConnectionAndItsError(t *testing.T) {
 	if !errors.Is(err, context.Canceled) {
 		t.Errorf("an interrupted statement returned %v, want context.Canceled", err)
 	}
+}
+
+func TestRolledBackFunctionClosesNoOtherConnection(t *testing.T) {
+	t.Parallel()
+	pool, lock := openPgxPool(t, postgresWithTable(t)+"&pool_max_conns=1"), acquire(t, newClient(t), "k")
+	ctx, cancel := context.WithCancel(t.Context())
+	defer cancel()
+	err := pgbackend.GuardedTx(ctx, pool, lock, func(ctx context.Context, tx pgx.Tx) error {
+		servertest.Must(t, tx.Rollback(ctx))
+		cancel()
+		_, err := pool.Exec(t.Context(), "SELECT pg_sleep(0.5)") // the pool's next user
+		servertest.Must(t, err)
+		return ctx.Err()
+	})
+	if !errors.Is(err, context.Canceled) {
+		t.Errorf("got %v, want context.Canceled", err)
+	}
+}
+
+// mockTx is its own TxBeginner. Its other methods panic.
+type mockTx struct{ pgx.Tx }
+
+func (m mockTx) BeginTx(context.Context, pgx.TxOptions) (pgx.Tx, error) { return m, nil }
+func (mockTx) Commit(context.Context) error                             { return nil }
+func (mockTx) Rollback(context.Context) error                           { return nil }
+
+func (mockTx) Exec(context.Context, string, ...any) (pgconn.CommandTag, error) {
+	return pgconn.NewCommandTag("INSERT 0 1"), nil
+}
+
+func TestFunctionGetsAMockUnchanged(t *testing.T) {
+	t.Parallel()
+	servertest.Must(t, pgbackend.GuardedTx(t.Context(), mockTx{}, acquire(t, newClient(t), "k"), func(_ context.Context, tx pgx.Tx) error {
+		if tx != (mockTx{}) {
+			t.Errorf("got a %T, want the mock", tx)
+		}
+		return nil
+	}))
 }
 
 // embeddedConn stands for the connection of a library such as sqlx.

@@ -15,7 +15,8 @@ import (
 	"github.com/locker/locker/internal/pace"
 )
 
-// A TxBeginner is a *pgxpool.Pool, a *pgxpool.Conn or a [*pgx.Conn].
+// A TxBeginner is a *pgxpool.Pool, a *pgxpool.Conn or a [*pgx.Conn]. Another type works too, but [GuardedTx]
+// ends its hung transactions only if they come unwrapped from a pgxpool.
 type TxBeginner interface {
 	BeginTx(ctx context.Context, opts pgx.TxOptions) (pgx.Tx, error)
 }

@@ -34,8 +34,8 @@ type TxBeginner interface {
 // The guard's row is found by the key alone, without the URL's prefix. So services that share a
 // database must use different keys.
 //
-// If the context ends before the commit, a call on a [*sql.Conn] waits for the rollback. A Conn to
-// PostgreSQL may then be closed.
+// If the context ends before the commit, a call on a [*sql.Conn] waits for the rollback. The Conn may
+// then be closed, as after an interrupted statement.
 //
 // On a frozen database, no context ends a call of lib/pq, and MySQL's driver needs a readTimeout to end a
 // commit or a rollback.
@@ -107,8 +107,8 @@ func begin(ctx context.Context, db TxBeginner, dialect Dialect) (tx *sql.Tx, end
 	}, err
 }
 
-// beginOnMySQLConn keeps the connection usable. It hides the end of ctx from package sql, and rolls back
-// by itself.
+// beginOnMySQLConn keeps the connection usable if ctx ends once the transaction has begun. It hides that
+// from package sql, and rolls back by itself.
 func beginOnMySQLConn(ctx context.Context, conn singleConn) (tx *sql.Tx, end func(committed bool), err error) {
 	beginning, abort := context.WithCancel(context.WithoutCancel(ctx))
 	stopAbort := context.AfterFunc(ctx, abort)

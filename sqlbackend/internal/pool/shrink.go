@@ -87,7 +87,7 @@ func (p *Pool) shrink(ctx context.Context) {
 	}
 }
 
-// closeSurplus closes the idle connections that have not been needed lately, but never the last.
+// closeSurplus closes as many idle connections as have not been needed lately, but never the last.
 // It reports whether it has closed all the others.
 func (p *Pool) closeSurplus() bool {
 	needed := max(1, p.places.usedWithin(surplusAfter))

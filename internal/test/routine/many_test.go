@@ -30,6 +30,43 @@ func TestManyLocksOnAnUnevenServer(t *testing.T) {
 	all.Wait()
 }
 
+// During the pause, each batch of renewals could start a login. With SCRAM, that takes four slow replies.
+func TestManyLocksOnATableThatIsSlowAfterAPause(t *testing.T) {
+	servertest.Long(t)
+	server := servertest.Postgres(t, servertest.PostgresOptions{
+		HBA: "local all all trust\nhost all " + appUser + " 127.0.0.1/32 scram-sha-256\nhost all all 127.0.0.1/32 trust\n",
+	})
+	exec(t, openDB(t, "pgx", server.URL), "CREATE ROLE "+appUser+" SUPERUSER LOGIN PASSWORD '"+fleetPassword+"'")
+	d := &deployment{url: "postgres+table://" + fleetLogin + server.Addr + "/postgres?sslmode=disable"}
+	for _, reply := range []time.Duration{900 * time.Millisecond, 1200 * time.Millisecond} {
+		t.Run(reply.String(), func(t *testing.T) {
+			d.inFakeTime(t, func(t *testing.T, d *deployment) {
+				servertest.Must(t, newScene(t, subject{d, "url", false}).keepManyAfterPause(reply))
+			})
+		})
+	}
+}
+
+// keepManyAfterPause takes a thousand locks over one renewal interval. It holds them through a pause, and
+// then for two TTLs of slow replies.
+func (s *scene) keepManyAfterPause(reply time.Duration) error {
+	const ttl = 15 * time.Second
+	locks, began := make([]*locker.Lock, 1000), time.Now()
+	for i := range locks {
+		time.Sleep(time.Until(began.Add(ttl / 3 * time.Duration(i) / time.Duration(len(locks)))))
+		var err error
+		if locks[i], err = s.client.Acquire(s.ctx, fmt.Sprint(s.keys, i), locker.WithTTL(ttl)); err != nil {
+			return err
+		}
+	}
+	time.Sleep(11 * time.Second)
+	s.net.pause(4 * time.Second)
+	s.net.slow(reply)
+	defer s.net.slow(0)
+	time.Sleep(2 * ttl)
+	return losses(locks)
+}
+
 // keepMany holds a thousand locks for two TTLs, while replies take anything up to a second.
 func (s *scene) keepMany() error {
 	const ttl = 15 * time.Second

@@ -21,7 +21,7 @@ const renewalsPerTTL = 3
 const maxReporting = 1024
 
 // fewLocks is the most locks for [hint.WithFewLocks]. On a slow table, a Client with a hundred
-// would lose some if their renewals waited for a connection.
+// would lose some if their renewals waited for a connection with no statement in flight.
 const fewLocks = 32
 
 // renewalStatus records how a Lock's renewals have gone.

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"net"
+	"slices"
 	"strconv"
 	"sync/atomic"
 	"testing"
@@ -366,6 +367,39 @@ func (d database) testExtendDoesNotWait(t *testing.T) {
 	lock := holdWithHeartbeat(t, b, 1, time.Minute)
 	if renewsInGroup(t, b, lock, func() { _ = lock.Extend(t.Context()) }) { // its deadline shows the result
 		t.Error("Extend waits for a connection")
+	}
+}
+
+func TestLargeRenewalGroupTakesFewStatements(t *testing.T) {
+	servertest.Long(t)
+	t.Parallel()
+	const batches, size = 5, 250
+	d := startMariaDB(t)
+	b := open(t, d.url, locker.Config{})
+	leases := make([]locker.Lease, batches*size)
+	for i := range leases {
+		leases[i] = acquire(t, b, strconv.Itoa(i))
+	}
+	statements := func() (n int) {
+		check(t, d.QueryRowContext(t.Context(), "SHOW GLOBAL STATUS LIKE 'Questions'").Scan(new(string), &n))
+		return n
+	}
+	free := occupyPool(t, b)
+	mayWait := hint.WithFewLocks(t.Context(), time.Now().Add(time.Minute))
+	results := make(chan []locker.ExtendResult, batches)
+	for batch := range slices.Chunk(leases, size) {
+		go func() { results <- b.ExtendBatch(mayWait, batch) }()
+	}
+	awaitGathered(t, b, batches)
+	before := statements()
+	free()
+	for range batches {
+		for _, r := range servertest.Receive(t, results) {
+			check(t, r.Err)
+		}
+	}
+	if n := statements() - before; n > 20 {
+		t.Errorf("the group took %d statements, want a few", n)
 	}
 }
 

@@ -79,7 +79,7 @@ type tradeoff struct {
 //     and not after a minute as in 5c341d2. That can fail a call with a short deadline, or cost locks if logins are
 //     slow. A fleet that kept its connections after a pause left none for the application.
 //   - On a table, the renewals of a Client with few locks log in later than in 5c341d2. That can cost locks if its
-//     connections are reset or die silently while logins take seconds, or if replies suddenly take 1.5 s while calls
+//     connections are reset and replies then take 1.2 s or more, if they die silently while logins take seconds, or if replies suddenly take 1.5 s while calls
 //     fill the pool. If MariaDB slows down until a small pool must grow to its limit and stays nearly full, more calls
 //     fail whose deadline allows about four replies. At first each case looks like a pause or a restart, after which
 //     a fleet's earlier logins would fill the server and cost locks.

@@ -5,7 +5,6 @@ import (
 	"errors"
 	"io"
 	"net"
-	"sync"
 	"syscall"
 	"testing"
 	"time"
@@ -14,33 +13,9 @@ import (
 	"github.com/locker/locker/internal/servertest/pgtest"
 )
 
-// deploymentsAtOnce limits those that wait in real time. With more, their servers and scenes starve each other.
-const deploymentsAtOnce = 3
-
-// playSlowScenes runs a subtest for each backend. Those in fake time run first and alone, as faketime.Test requires.
-func playSlowScenes(t *testing.T, play func(*testing.T, backend)) {
-	t.Helper()
-	run := func(b backend) { t.Run(b.name, func(t *testing.T) { play(t, b) }) }
-	for _, b := range backends {
-		if b.fakeTime {
-			run(b)
-		}
-	}
-	var all sync.WaitGroup
-	places := make(chan struct{}, deploymentsAtOnce)
-	for _, b := range backends {
-		if !b.fakeTime {
-			places <- struct{}{}
-			all.Go(func() {
-				defer func() { <-places }()
-				run(b)
-			})
-		}
-	}
-	all.Wait()
-}
-
 // inFakeTime calls play on a fake clock, with a copy of d whose rival and scenes are on that clock too.
+//
+// No login may fail in it. The pool's callers would then wait for a mutex whose holder sleeps, which stops the clock.
 func (d *deployment) inFakeTime(t *testing.T, play func(*testing.T, *deployment)) {
 	t.Helper()
 	faketime.Test(t, func(t *testing.T) {

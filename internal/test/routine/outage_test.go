@@ -23,7 +23,7 @@ var outageRows = map[string]string{
 // The test is not parallel, because starting all servers at once could make other tests time out.
 func TestOutageEndsCalls(t *testing.T) {
 	servertest.Long(t)
-	playSlowScenes(t, playOutages)
+	playFewAtOnce(t, backends, playOutages)
 }
 
 func playOutages(t *testing.T, b backend) {
@@ -32,20 +32,9 @@ func playOutages(t *testing.T, b backend) {
 		t.Skip("the manual gives no times of its own for this deployment")
 	}
 	d := b.start(t, false)
-	row := outagetest.Row{Name: outageRows[b.name]}
-	if b.fakeTime {
-		d.inFakeTime(t, func(t *testing.T, d *deployment) { d.verify(t, row) })
-		return
-	}
 	d.openRival(t)
-	row.Slack = 600 * time.Millisecond
-	d.verify(t, row)
-}
-
-// verify checks the row's limits, with a scene for each call.
-func (d *deployment) verify(t *testing.T, row outagetest.Row) {
-	t.Helper()
 	var networks []*network
+	row := outagetest.Row{Name: outageRows[b.name], Slack: 600 * time.Millisecond}
 	row.Verify(t, func() outagetest.Subject {
 		s := newScene(t, subject{deployment: d})
 		networks = append(networks, s.net)

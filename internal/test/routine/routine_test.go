@@ -18,7 +18,7 @@ type backend struct {
 	name  string
 	start func(t *testing.T, useTLS bool) *deployment
 	noTLS bool
-	// fakeTime means that the scenes of a slow or failed server run on a fake clock. That needs
+	// fakeTime means that the scenes of a slow server run on a fake clock. That needs
 	// PostgreSQL's protocol, and no statement that waits at the server.
 	fakeTime bool
 }
@@ -120,6 +120,22 @@ func (b backend) playAllWithTLS(t *testing.T) {
 		}
 		return play(t, subj, e, a)
 	})
+}
+
+// playFewAtOnce runs a subtest for each backend. With more at once, their servers and scenes would starve each other.
+func playFewAtOnce(t *testing.T, backends []backend, play func(*testing.T, backend)) {
+	t.Helper()
+	const atOnce = 3
+	var all sync.WaitGroup
+	places := make(chan struct{}, atOnce)
+	for _, b := range backends {
+		places <- struct{}{}
+		all.Go(func() {
+			defer func() { <-places }()
+			t.Run(b.name, func(t *testing.T) { play(t, b) })
+		})
+	}
+	all.Wait()
 }
 
 func (d *deployment) openRival(t *testing.T) {

@@ -17,7 +17,15 @@ import (
 // The test is not parallel, because starting all servers at once could make other tests time out.
 func TestCallersThatGiveUp(t *testing.T) {
 	servertest.Long(t)
-	playSlowScenes(t, playDepartures)
+	var inRealTime []backend
+	for _, b := range backends {
+		if b.fakeTime { // runs alone, as faketime.Test requires
+			t.Run(b.name, func(t *testing.T) { playDepartures(t, b) })
+		} else {
+			inRealTime = append(inRealTime, b)
+		}
+	}
+	playFewAtOnce(t, inRealTime, playDepartures)
 }
 
 // playDepartures plays the scenes in which callers give up on a server that still serves.

@@ -103,6 +103,8 @@ type tradeoff struct {
 //   - If its context ends, GuardedTx on a *sql.Conn waits for the rollback, even on a frozen database, unlike in 97762b9.
 //     It also closes a Conn of lib/pq that would now and then have survived. Otherwise the next transaction on that
 //     connection could commit the failed work.
+//   - The function of pgbackend.GuardedTx gets a wrapper of pgx's transaction, so it cannot assert the type *pgxpool.Tx
+//     as in 97762b9. Without the wrapper, ending a hung function could close a connection that the pool has lent again.
 var tradeoffs = []tradeoff{
 	{
 		release3, `^permits/wrapped/free=0/`, requests,

@@ -93,7 +93,10 @@ type tradeoff struct {
 //     in 5c341d2. They can only be passed together with the one that logs in.
 //   - Timed waits that queue in a Client inspect their keys, and advisory waiters without a session send up to 2,000
 //     tries a second. With several waits on each of hundreds of advisory keys, that about doubles their cost to the
-//     server. In 5c341d2 they sent nothing, and so could not tell a held key from a free one.
+//     server. In 5c341d2 they sent nothing, and so could not tell a held key from a free one. Beside 150 standbys,
+//     advisory writers behind readers get about a third fewer grants than in 5c341d2.
+//   - With more than eight acquires under way, a wait for a held etcd key takes one more round trip than in 97762b9,
+//     and different keys can get equal tokens. Joins that went alone filled the connection, and held locks expired.
 //   - If a connection dies silently, the advisory waiters whose tries were just then sent on it are held up for about
 //     a TTL. In 5c341d2 a queued waiter sent no tries. One without a reply may have taken the key, so it cannot be ignored.
 //   - After an outage, a queued advisory wait that runs out can return ErrUnavailable until its next try is answered.

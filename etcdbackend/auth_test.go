@@ -32,7 +32,9 @@ func (f *fixture) enableAuth() {
 		must(t, errOf(f.admin.UserGrantRole(ctx, user, user)))
 	}
 	must(t, errOf(f.admin.AuthEnable(ctx)))
-	f.admin = newClient(t, clientv3.Config{Endpoints: []string{f.server.Addr}, Username: "root", Password: "s3cret"})
+	f.admin = newClient(t, clientv3.Config{
+		Endpoints: []string{f.server.Addr}, TLS: f.server.TLS, Username: "root", Password: "s3cret",
+	})
 }
 
 func (f *fixture) urlAs(user string) string {
@@ -90,6 +92,26 @@ func TestAuthEnabledWhileHeld(t *testing.T) {
 	wantPermanent(t, errOf(anonymous.Acquire(t.Context(), try("k"))), "requires a user")
 	wantPermanent(t, errOf(anonymous.Extend(t.Context(), denied)), "requires a user")
 	wantFinding(t, anonymous, "permissions", locker.SeverityWarning, "requires a user")
+}
+
+// Without a token, the server takes the certificate's name for the user, and denies that one.
+func TestAuthEnabledWithAClientCertificate(t *testing.T) {
+	servertest.Long(t)
+	t.Parallel()
+	server := servertest.Etcd(t, servertest.EtcdOptions{ClientCert: true, Args: []string{"--bcrypt-cost=4"}})
+	admin := newClient(t, clientv3.Config{Endpoints: []string{server.Addr}, TLS: server.TLS})
+	f := &fixture{t: t, server: server, prefix: "locks/", admin: admin}
+	cert, key := server.CertFiles()
+	url := "etcds://writer:s3cret@" + server.Addr + "/locks/?ca=" + cert + "&cert=" + cert + "&key=" + key
+	holder, idle := open(t, url), open(t, url)
+	lease := acquire(t, holder, try("held"))
+	f.enableAuth()
+
+	// The call that meets the change may fail, but not the next.
+	_, _ = holder.Extend(t.Context(), lease)
+	must(t, errOf(holder.Extend(t.Context(), lease)))
+	_, _ = idle.Acquire(t.Context(), try("first"))
+	cycle(t, idle, "second")
 }
 
 func TestExtendAfterTokenExpiry(t *testing.T) {

@@ -69,6 +69,21 @@ func TestStreamsShareALogin(t *testing.T) {
 	})
 }
 
+func TestDeniedRenewalsLogInOnce(t *testing.T) {
+	withPassword(t, func(f *fixture, b *etcdbackend.Backend) {
+		t := f.t
+		lease := acquire(t, b, try("k"))
+		must(t, errOf(f.admin.UserRevokeRole(t.Context(), "writer", "writer")))
+		before := f.logins()
+		for range 10 {
+			wantPermanent(t, errOf(b.Extend(t.Context(), lease)), "permission")
+		}
+		if n := f.logins() - before; n > 1 {
+			t.Errorf("ten denials took %d logins, want at most 1", n)
+		}
+	})
+}
+
 func TestCallsThatAwaitARestartShareALogin(t *testing.T) {
 	servertest.Long(t)
 	withPassword(t, func(f *fixture, b *etcdbackend.Backend) {

@@ -25,6 +25,7 @@ type Token struct {
 
 	bare    atomic.Bool // streams bypass the client's interceptors, one of which would log in
 	doubted atomic.Bool // the token may be stale, and no login has had a definite result since
+	denied  atomic.Bool // a request has been denied
 }
 
 // NewToken returns the Token of a client. Its logins run behind gate.
@@ -74,7 +75,19 @@ func (t *Token) Replace(ctx context.Context) error {
 }
 
 // Doubt implements [rpc.Token].
-func (t *Token) Doubt() { t.doubted.Store(t.eachLogsIn) }
+func (t *Token) Doubt() {
+	if t.eachLogsIn {
+		t.doubted.Store(true)
+	}
+}
+
+// NoteDenial implements [rpc.Token]. If authentication was off at the last login, there is no token, and
+// the server takes a client certificate's name for the user. So the first denial causes a login.
+func (t *Token) NoteDenial() {
+	if t.client.Password != "" && !t.denied.Swap(true) {
+		t.doubted.Store(true)
+	}
+}
 
 // Await implements [rpc.Token]. If the login is denied, it lets the request find that out for itself.
 func (t *Token) Await(ctx context.Context) bool {

@@ -2,12 +2,14 @@ package rpc
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"slices"
 	"sync"
 	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 
 	"github.com/locker/locker"
 	"github.com/locker/locker/internal/pace"
@@ -27,8 +29,11 @@ var errOtherCluster = fmt.Errorf("%w: an endpoint belongs to another etcd cluste
 	"list the members of one cluster only", locker.ErrUnavailable)
 
 // Verify returns err, or an error if the reply with this header comes from another cluster than the
-// one in use.
+// one in use. It tells the Token of a denial.
 func (c *Conn) Verify(header *pb.ResponseHeader, err error) error {
+	if errors.Is(rpctypes.Error(err), rpctypes.ErrPermissionDenied) {
+		c.Token.NoteDenial()
+	}
 	if err != nil || c.sameCluster(header.GetClusterId()) {
 		return err
 	}

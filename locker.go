@@ -63,6 +63,9 @@ import (
 // keep writers out for its own TTL, whatever the TTLs of the other readers, and their renewals
 // MUST NOT keep it alive.
 //
+// Readers and waiters therefore cannot share one expiry with the key's other leases. If the server
+// expires a key as a whole, store each one's own end, and let the key outlast the latest of them.
+//
 // A new reader MUST NOT pass a waiting writer, even if its Locker already has a reader of the key.
 // Readers that hold the key can still be extended. Waiting readers MUST all be granted the key once
 // no writer holds it or waits ahead of them, including when that writer gives up.

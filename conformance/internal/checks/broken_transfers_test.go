@@ -28,6 +28,7 @@ const (
 	dropsLost            transferBug = "a transfer drops Lost"
 	ignoresAWithdrawal   transferBug = "a withdrawn request receives a lease"
 	errorMeansNotMoved   transferBug = "a lost reply is reported as a lost lease"
+	transfersReaders     transferBug = "a reader is transferred"
 )
 
 var plantedTransferBugs = []struct {
@@ -69,7 +70,7 @@ func (b *badTransfers) Transfer(ctx context.Context, from locker.Lease, to locke
 		_ = b.Backend.Release(ctx, locker.Lease{Key: from.Key, ID: from.ID})
 		to.NoWait = true
 		return b.Acquire(ctx, to)
-	case b.bug == sharesTheLease && held.ID == from.ID && held.Token == from.Token:
+	case b.bug == sharesTheLease && held.ID == from.ID && held.Token == from.Token, b.bug == transfersReaders && held.Readers > 0:
 		return locker.Lease{Key: to.Key, ID: to.ID, Holder: to.Holder, Token: from.Token, TTL: ttl, Start: time.Now()}, nil
 	case b.bug == ignoresTheID && held.ID != "" && held.ID != to.ID:
 		from.ID = held.ID
@@ -141,4 +142,14 @@ func TestBrokenTransfers(t *testing.T) {
 	for _, p := range plantedTransferBugs {
 		t.Run(strings.ReplaceAll(string(p.bug), " ", "-"), func(t *testing.T) { run(t, p.bug, Failed, p.check) })
 	}
+}
+
+func TestTransferOfAReaderIsAFaultOfExclusion(t *testing.T) {
+	onFakeClock(t, func(t *testing.T) {
+		store := membackend.NewStore()
+		h := Harness{TTL: 500 * time.Millisecond, Open: func(_ context.Context, net *Network) (locker.Locker, error) {
+			return net.Wrap(&badTransfers{Backend: store.Locker(), bug: transfersReaders}), nil
+		}}
+		saw(t, runNamed(t, h, "transfer-once"), Failed, "[exclusion]", "is a reader's")
+	})
 }

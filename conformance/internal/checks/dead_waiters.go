@@ -17,10 +17,11 @@ var deadWaiterChecks = []check{
 		run:   waiterLosesSession,
 	},
 	{
-		name:   "dead-waiter",
-		clause: "A dead waiter delays the next by at most Capabilities.Fallback or one TTL.",
-		long:   true,
-		run:    deadWaiter,
+		name: "dead-waiter",
+		clause: "A dead waiter delays the next by at most Capabilities.Fallback or one TTL. Neither it nor " +
+			"any other request shortens the holder's lease.",
+		long: true,
+		run:  deadWaiter,
 	},
 	{
 		name: "dead-waiters",
@@ -36,6 +37,7 @@ type inLine struct {
 	locker.Locker
 	net     *Network
 	req     locker.Request
+	cancel  context.CancelFunc
 	granted chan locker.Lease // buffered
 	failed  chan error        // buffered
 }
@@ -43,17 +45,35 @@ type inLine struct {
 // lineUp makes a new Locker the n-th waiter for key.
 func (t *trial) lineUp(n int, observer locker.Locker, key string, change ...func(*locker.Request)) *inLine {
 	l, net := t.open()
-	w := &inLine{Locker: l, net: net, req: t.request(key, change...), granted: make(chan locker.Lease, 1), failed: make(chan error, 1)}
 	before := t.beforeWait(observer, key, l, net)
+	w := t.beginWait(l, net, key, change...)
+	t.waiting(observer, key, n, before)
+	return w
+}
+
+// beginWait lets l wait for key in the background.
+func (t *trial) beginWait(l locker.Locker, net *Network, key string, change ...func(*locker.Request)) *inLine {
+	ctx, cancel := context.WithCancel(t.ctx)
+	w := &inLine{
+		Locker: l, net: net, req: t.request(key, change...), cancel: cancel,
+		granted: make(chan locker.Lease, 1), failed: make(chan error, 1),
+	}
 	t.spawn(func() {
-		if lease, err := l.Acquire(t.ctx, w.req); err != nil {
+		if lease, err := l.Acquire(ctx, w.req); err != nil {
 			w.failed <- err
 		} else {
 			w.granted <- lease
 		}
 	})
-	t.waiting(observer, key, n, before)
 	return w
+}
+
+// giveUp ends the wait for a key that is still held, and withdraws the request.
+func (t *trial) giveUp(w *inLine) {
+	w.cancel()
+	if err := receive(t, w.failed, t.freed(), "a canceled wait fails"); !leavesNothing(w.Locker, err) {
+		_ = t.answered(func() error { return w.Release(t.ctx, locker.Lease{Key: w.req.Key, ID: w.req.ID}) })
+	}
 }
 
 func waiterLosesSession(t *trial) {
@@ -83,9 +103,9 @@ func waiterLosesSession(t *trial) {
 }
 
 func deadWaiter(t *trial) {
+	holders, observers := t.lockers(2), t.lockers(2)
 	t.parallel(2, func(i int) {
-		a, _ := t.open()
-		observer, _ := t.open()
+		a, observer := holders[i], observers[i]
 		key := t.key(strconv.Itoa(i))
 		held := t.acquire(a, key, ttl(t.allowed(10*t.TTL)))
 		dead := t.lineUp(1, observer, key, withFirstTTL(i))
@@ -94,6 +114,7 @@ func deadWaiter(t *trial) {
 		t.release(a, held)
 		receive(t, alive.granted, max(t.caps.Fallback+t.slack, t.freed()), "the grant of a waiter behind a dead one")
 	})
+	t.outlastsBystanders(holders[0], observers[0], false)
 }
 
 func deadWaiters(t *trial) {

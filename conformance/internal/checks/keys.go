@@ -28,6 +28,11 @@ func keysAreIndependent(t *trial) {
 		}
 	}
 
+	auxiliary := auxiliaryNames()
+	auxiliary = auxiliary[:t.many(len(auxiliary))]
+	t.usedBeside(l, observer, "x/", auxiliary, []string{"k"})
+	t.usedBeside(l, observer, "y/", []string{"k"}, auxiliary)
+
 	longest := t.key(strings.Repeat("k", locker.MaxKeyLength-len(t.key(""))))
 	keys := []string{longest, longest[:len(longest)-1] + "l", longest[:len(longest)-1]}
 	for _, i := range []int{len(longest) / 2, len(longest) * 3 / 4} { // for a name made of both ends
@@ -71,9 +76,25 @@ func (t *trial) allDistinct(l, observer locker.Locker, keys []string) {
 		leases[i] = lease
 	})
 	t.parallel(len(keys), func(i int) {
-		t.mustBeHeld(observer, keys[i])
-		t.release(l, leases[i])
+		t.stillHas(l, observer, leases[i], "the use of similar keys")
 		t.mustBeFree(observer, keys[i])
+	})
+}
+
+// usedBeside verifies that the keys with the held names outlast a lock on each of the used ones. It passes
+// over a key that cannot be acquired: allDistinct reports that, but then cannot see two holders.
+func (t *trial) usedBeside(l, observer locker.Locker, prefix string, held, used []string) {
+	leases, errs := make([]locker.Lease, len(held)), make([]error, len(held))
+	t.parallel(len(held), func(i int) { leases[i], errs[i] = t.tryLong(t.ctx, l, t.key(prefix+held[i])) })
+	t.parallel(len(used), func(i int) {
+		if lease, err := t.tryLong(t.ctx, observer, t.key(prefix+used[i])); err == nil {
+			_ = observer.Release(t.ctx, lease) // only its effect matters
+		}
+	})
+	t.parallel(len(held), func(i int) {
+		if errs[i] == nil {
+			t.stillHas(l, observer, leases[i], "the use of similar keys")
+		}
 	})
 }
 
@@ -108,7 +129,13 @@ func spellings() []string {
 	for _, c := range `%+?#&=\"'*_{` {
 		names = append(names, fmt.Sprintf("a%%%02Xb", c))
 	}
-	for _, separator := range []string{":", "/", "."} { // the names of a backend's auxiliary records
+	return append(names, auxiliaryNames()...)
+}
+
+// auxiliaryNames returns names that backends give to further records of the key "k".
+func auxiliaryNames() []string {
+	var names []string
+	for _, separator := range []string{":", "/", "."} {
 		for _, record := range []string{"lock", "token", "version", "queue", "meta", "tmp"} {
 			names = append(names, "k"+separator+record)
 		}

@@ -24,7 +24,7 @@ var readerChecks = []check{{
 	run:   readersRelease,
 }, {
 	name: "readers-expiry",
-	clause: "Each reader holds the key for its own TTL. Other readers neither shorten its lease nor " +
+	clause: "Each reader holds the key for its own TTL. Other requests neither shorten its lease nor " +
 		"keep it alive. An expired lease leaves nothing behind for a successor of the other kind.",
 	needs: needShared,
 	long:  true,
@@ -122,7 +122,13 @@ func readersRelease(t *trial) {
 }
 
 func readersExpiry(t *trial) {
-	t.scenarios(longReaderStays, longReaderLeaves, deadReader, renewedReaders, readerAfterWriter, readerBehindWriter, writerAfterReaders)
+	t.scenarios(readerAmongBystanders, longReaderStays, longReaderLeaves, deadReader, renewedReaders,
+		readerAfterWriter, readerBehindWriter, writerAfterReaders)
+}
+
+func readerAmongBystanders(t *trial, _ string) {
+	clients := t.lockers(2)
+	t.outlastsBystanders(clients[0], clients[1], true)
 }
 
 // longReaderStays lets short readers come and expire around a long one.

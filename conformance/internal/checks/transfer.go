@@ -121,9 +121,12 @@ func transferOnce(t *trial) {
 	sender, _ := t.transferer()
 	receivers := t.lockers(3)
 	if t.caps.Shared {
-		reader := t.acquire(sender, t.key("read"), ttl(t.long), asReader)
-		t.refusesTransfer(receivers[0], reader, "is a reader's")
-		t.release(sender, reader)
+		// Beside a second reader, a transfer would make two holders.
+		first, second := t.read(sender, t.key("read")), t.read(receivers[1], t.key("read"))
+		t.refusesTransfer(receivers[0], first.lease, "is a reader's")
+		t.leave(second)
+		t.refusesTransfer(receivers[0], first.lease, "is the only reader's")
+		t.leave(first)
 	}
 	for range 5 {
 		key := t.key(word(8))

@@ -156,7 +156,14 @@ func extendBatch(t *trial) {
 	t.parallel(len(held), func(i int) { t.mustBeHeld(other, held[i].Key) })
 
 	t.batchOnBadNetwork(l, net, held[:min(limit, 4)])
-	t.parallel(len(held), func(i int) { t.release(l, held[i]) })
+	if limit > 1 && !t.freesOnDisconnect() {
+		t.truncatedBatches(l, net, superseded, held[:min(limit-1, 2)])
+	}
+	t.parallel(len(held), func(i int) {
+		if err := t.answered(func() error { return l.Release(t.ctx, held[i]) }); err != nil {
+			t.Errorf(Liveness, "releasing the held key %q: %v", held[i].Key, err)
+		}
+	})
 	if err := l.Close(); err != nil {
 		t.Errorf(Hygiene, "Close: %v", err)
 	}
@@ -259,6 +266,34 @@ func (t *trial) batchOnBadNetwork(l locker.Locker, net *Network, held []locker.L
 			t.Errorf(Hygiene, "ExtendBatch returned %v for %q while the server hung, want DeadlineExceeded",
 				r.Err, held[i].Key)
 		}
+	}
+}
+
+// truncatedBatches cuts off the reply to each request of a batch in turn. A backend that resends the rest
+// may put its results at the start, where the batch has an ended lease.
+func (t *trial) truncatedBatches(l locker.Locker, net *Network, ended locker.Lease, held []locker.Lease) {
+	batch := append([]locker.Lease{ended}, held...)
+	for n, paused := 1, true; n <= maxRequests && paused; n++ {
+		_ = t.answered(func() error { return t.sendBatch(t.ctx, l, held)[0].Err }) // reconnects
+		poll(t.slack, func() bool { return t.still(net) })
+		net.Hold()
+		running, end := t.timeout(t.freed())
+		returned := make(chan struct{})
+		t.spawn(func() {
+			defer close(returned)
+			defer end()
+			if t.sendBatch(running, l, batch)[0].Err == nil {
+				t.Errorf(Exclusion, "ExtendBatch renewed the ended lease on %q after a reply was cut off; "+
+					"do the results of a resent part keep their positions?", ended.Key)
+			}
+		})
+		if paused = t.stepTo(running, net, n); paused {
+			t.deliver(net)
+			poll(t.slack, func() bool { return t.still(net) }) // the reply may come in pieces
+			net.DamageReplies(faultnet.Truncate)
+		}
+		net.Heal()
+		<-returned
 	}
 }
 

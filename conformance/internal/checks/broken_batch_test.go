@@ -149,6 +149,14 @@ func TestPlantedBatchBugsAreCaught(t *testing.T) {
 	}
 }
 
+func TestShiftedResultsAreCaught(t *testing.T) {
+	onFakeClock(t, func(t *testing.T) {
+		saw(t, runNamed(t, remoteHarness("", "", 0), "extend-batch"), Passed)
+		r := runNamed(t, remoteHarness("ExtendBatch", resendShiftsResults, 0), "extend-batch")
+		saw(t, r, Failed, "[exclusion]", "after a reply was cut off")
+	})
+}
+
 func TestSharedTTLIsCaughtOnADistantServer(t *testing.T) {
 	t.Setenv("CI", "")
 	faketime.Test(t, func(t *testing.T) {

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"io"
 	"net"
 	"sync"
 	"sync/atomic"
@@ -37,6 +38,7 @@ const (
 	takesFromSuccessor  remoteBug = "a transfer does not compare the owner"
 	roundsTTLDown       remoteBug = "the TTL is cut to whole seconds"
 	pipelineHidesErrors remoteBug = "a batch of several leases reports refused writes as renewals"
+	resendShiftsResults remoteBug = "the results of a batch's resent part land at its start"
 	readerHidesErrors   remoteBug = "a refused renewal of a reader is reported as a success"
 	refusalIsLoss       remoteBug = "a refused write is reported as a loss"
 	refusalIsHeld       remoteBug = "a refused write is reported as a held key"
@@ -237,12 +239,22 @@ func (r *remote) extend(ctx context.Context, method string, lease locker.Lease) 
 	return renewed, err
 }
 
-func (r *remote) BatchLimit(locker.Locker) int { return 10 }
+func (r *remote) BatchLimit(l locker.Locker) int {
+	if l != r {
+		return 0
+	}
+	return 10
+}
 
 func (r *remote) ExtendBatch(ctx context.Context, leases []locker.Lease) []locker.ExtendResult {
 	results := make([]locker.ExtendResult, len(leases))
 	for i, lease := range leases {
 		results[i].Lease, results[i].Err = r.extend(ctx, "ExtendBatch", lease)
+		if r.bug == resendShiftsResults && i > 0 && errors.Is(results[i].Err, io.EOF) {
+			for n, resent := range r.ExtendBatch(ctx, leases[i:]) {
+				results[n] = locker.ExtendResult{Lease: leases[n], Err: resent.Err}
+			}
+		}
 		if r.bug == pipelineHidesErrors && len(leases) > 1 && errors.Is(results[i].Err, errRefusedWrite) {
 			lease.Start = time.Now()
 			results[i] = locker.ExtendResult{Lease: lease}

@@ -159,11 +159,14 @@ func (e *execution) disrupt(n int) error {
 }
 
 // deliver lets the paused request reach the server, and holds back the reply.
-func (e *execution) deliver() {
-	before := e.net.Stats()
-	e.net.HoldReplies()
-	e.net.Step()
-	poll(e.t.TTL/10, func() bool { return e.net.Stats().Replies > before.Replies })
+func (e *execution) deliver() { e.t.deliver(e.net) }
+
+// deliver lets the oldest held request through, and holds its reply back.
+func (t *trial) deliver(net *Network) {
+	before := net.Stats()
+	net.HoldReplies()
+	net.Step()
+	poll(t.TTL/10, func() bool { return net.Stats().Replies > before.Replies })
 }
 
 // await returns the call's result. It cancels a call that does not return, such as a waiter

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/locker/locker/internal/clock"
+	"github.com/locker/locker/internal/lockinfo"
 	"github.com/locker/locker/internal/renewal"
 )
 
@@ -53,31 +54,6 @@ type reportStatus struct {
 	lossReport sync.Once // see reportLoss
 }
 
-// holdTime measures how long a lock has been held.
-type holdTime struct {
-	start     clock.Reading // the start of the first lease, or of the work of DoAll
-	postponed bool          // DoAll is waiting for other keys, so the hold has not started
-}
-
-// elapsed returns how long the lock has been held.
-func (h holdTime) elapsed(now clock.Reading) time.Duration {
-	if h.postponed {
-		return 0
-	}
-	return now.Since(h.start.Mono, h.start)
-}
-
-// startHold starts the minimum and maximum hold of a lock for which DoAll postponed them.
-func (l *Lock) startHold(now clock.Reading) {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	l.hold = holdTime{start: now}
-	l.loseIfDue(now)
-	if l.state == stateValid {
-		l.resetTimer()
-	}
-}
-
 // newLock returns a Lock that has not been granted yet.
 func newLock(ctx context.Context, c *Client, s *settings, req Request, admitted bool) *Lock {
 	l := &Lock{
@@ -103,19 +79,15 @@ func (l *Lock) Holder() string { return l.lease.Holder }
 // with every write, so that the resource can reject tokens lower than the highest it has seen.
 func (l *Lock) Token() uint64 { return l.lease.Token }
 
+// Shared reports whether the lock was taken with [WithShared].
+func (l *Lock) Shared() bool { return l.settings.shared }
+
 // Deadline returns the time until which the lock is valid if no further renewal succeeds. After the
 // lock ends, it keeps its last value.
 func (l *Lock) Deadline() time.Time {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.loseIfDue(l.client.clock.Now()) // a suspend moves the deadline earlier
-	return l.validity.deadline
-}
-
-// lastDeadline is Deadline for a lock that has ended. It saves a system call, which reads the clock.
-func (l *Lock) lastDeadline() time.Time {
-	l.mu.Lock()
-	defer l.mu.Unlock()
 	return l.validity.deadline
 }
 
@@ -138,10 +110,113 @@ func (l *Lock) Err() error {
 // a timer, so after a suspend it can close up to a third of the TTL late. Err is correct at once.
 func (l *Lock) Done() <-chan struct{} { return l.ctx.Done() }
 
+// Context returns a context that is canceled with [Lock.Done]; [context.Cause] then returns the
+// error of [Lock.Err]. It has the values of Acquire's context, but not its cancellation or deadline.
+// Like the Lock's, its Err method reads the clock.
+func (l *Lock) Context() context.Context { return &lockContext{Context: l.ctx, lock: l} }
+
+// Bind returns a copy of ctx that is also canceled when the lock ends. Its cause says which came first.
+func (l *Lock) Bind(ctx context.Context) (context.Context, context.CancelFunc) {
+	bound, cancel := context.WithCancelCause(ctx)
+	stop := context.AfterFunc(l.ctx, func() { cancel(context.Cause(l.ctx)) })
+	return &lockContext{Context: bound, lock: l, parent: ctx, cancel: cancel}, func() {
+		stop()
+		cancel(nil)
+	}
+}
+
+// lastDeadline is Deadline for a lock that has ended. It saves a system call, which reads the clock.
+func (l *Lock) lastDeadline() time.Time {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return l.validity.deadline
+}
+
 // heldError describes l to another caller in this process that wants its key.
 func (l *Lock) heldError() error {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	left := l.lease.TTL - l.leaseAge(l.client.clock.Now())
 	return &HeldError{Key: l.lease.Key, Holder: l.lease.Holder, Remaining: max(left, 0)}
+}
+
+// lockContext is a context that ends with a lock.
+type lockContext struct {
+	context.Context
+	lock *Lock // the lock that it ends with
+
+	// These are set only by Bind.
+	parent context.Context         // the context that was passed to Bind
+	cancel context.CancelCauseFunc // cancels the embedded Context
+}
+
+// Err reads the clock, so that it is correct even if the lock's timer has not fired yet.
+func (c *lockContext) Err() error {
+	end := c.lock.Err() // ends the lock if its deadline has passed
+	if c.parent != nil {
+		_ = c.parent.Err() // does the same for an enclosing lock
+		if end != nil {
+			c.cancel(end) // Bind's AfterFunc may not have run yet
+		}
+	}
+	return c.Context.Err()
+}
+
+// lockContextKey finds the nearest lockContext.
+type lockContextKey struct{}
+
+func (c *lockContext) Value(key any) any {
+	switch key {
+	case lockContextKey{}:
+		return c
+	case lockinfo.LoggerKey{}:
+		return c.lock.settings.logger
+	case lockinfo.CauseKey{}:
+		return c.lock.expiryCause()
+	case lockinfo.HistoryKey{}:
+		return lockinfo.History{Last: &c.lock.jobSeq, Attached: c.lock.attached}
+	}
+	return c.Context.Value(key)
+}
+
+// enclosing returns this Client's lock on key if ctx is certain to end with it. A wait for key can
+// then never succeed. Values alone do not prove that, since context.WithoutCancel keeps them.
+func (c *Client) enclosing(ctx context.Context, key string) *Lock {
+	for ctx != nil {
+		outer, ok := ctx.Value(lockContextKey{}).(*lockContext)
+		endsWithOuter := ok && outer.Done() == ctx.Done()
+		if !endsWithOuter {
+			break
+		}
+		if outer.lock.client == c && outer.lock.Key() == key {
+			return outer.lock
+		}
+		ctx = outer.parent
+	}
+	return nil
+}
+
+// holdTime measures how long a lock has been held.
+type holdTime struct {
+	start     clock.Reading // the start of the first lease, or of the work of DoAll
+	postponed bool          // DoAll is waiting for other keys, so the hold has not started
+}
+
+// elapsed returns how long the lock has been held.
+func (h holdTime) elapsed(now clock.Reading) time.Duration {
+	if h.postponed {
+		return 0
+	}
+	return now.Since(h.start.Mono, h.start)
+}
+
+// startHold starts the minimum and maximum hold of a lock for which DoAll postponed them.
+func (l *Lock) startHold(now clock.Reading) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.hold = holdTime{start: now}
+	l.loseIfDue(now)
+	if l.state == stateValid {
+		l.resetTimer()
+	}
 }

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"runtime/debug"
 	"time"
 )
 
@@ -173,4 +174,23 @@ func (l *Lock) reportEnd(err, work error, at time.Time) {
 		l.settings.logger.LogAttrs(l.ctx, slog.LevelWarn, "lock lost", attrs...)
 	}
 	l.observe(event)
+}
+
+// withoutCaller calls the observer through report, in a goroutine whose panic no caller could recover.
+func (l *Lock) withoutCaller(report func()) {
+	defer func() { l.logPanic(recover()) }()
+	report()
+}
+
+// logPanic logs a panic, given the result of recover. It must run in the function that has recovered, while
+// the stack still shows the cause.
+func (l *Lock) logPanic(recovered any) {
+	if recovered == nil {
+		return
+	}
+	logger := l.settings.logger
+	if !logger.Enabled(l.ctx, slog.LevelError) { // as by default; a panic must not vanish
+		logger = slog.Default()
+	}
+	logger.ErrorContext(l.ctx, "panic in the background", "key", l.Key(), "panic", recovered, "stack", string(debug.Stack()))
 }

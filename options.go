@@ -220,6 +220,21 @@ func WithNoWait() Option {
 	return option(func(s *settings) error { s.noWait = true; return nil })
 }
 
+// WithShared takes a lock as a reader. Any number of readers can hold a key together. They exclude
+// the writer, which is an ordinary lock on the same key, and a waiting writer stops new readers.
+// Each reader is renewed, lost and released on its own.
+//
+// A writer's token exceeds those of all earlier readers, but readers' tokens are in no particular
+// order. A reader must not present its token to a guard: use Get, not Read or Set.
+//
+// A reader cannot become a writer or the reverse, and cannot take its key again: a writer that
+// arrived in between would block it forever. WithShared cannot be combined with [WithPermits],
+// [WithMinHold], [Client.Lead] or a job. If it is a Client's default, the Client takes no exclusive
+// locks. Without Capabilities.Shared, the error matches [errors.ErrUnsupported].
+func WithShared() Option {
+	return option(func(s *settings) error { s.shared = true; return nil })
+}
+
 // WithConnectWait makes [Open] retry for up to d while the server is unavailable, as it is when it is
 // still starting. Bad credentials and bad URLs fail at once. Other calls ignore this option.
 func WithConnectWait(d time.Duration) Option {

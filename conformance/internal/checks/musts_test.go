@@ -80,8 +80,6 @@ var musts = map[string][]must{
 		{"MUST NOT shorten the lease", string(lateCopyShortens), "disturbed-transfer"},
 		{"MUST NOT be granted again", string(forgetsTransferred), "transfer-late-acquire"},
 		{"MUST NOT affect the new lease", string(releasesByToken), "transfer-faults"},
-	},
-	"record.go": {
 		{"MUST be atomic", string(readsThenWrites), "record-atomic"},
 		{"MUST see every call", string(readsOwnCache), "record-fence"},
 		{"MUST NOT expire", string(recordExpires), "record-and-lock"},

@@ -141,11 +141,13 @@ func (c *Client) attempt(ctx, wait context.Context, name string, slot int, s *se
 
 	sent := time.Now()
 	before := c.clock.Now()
-	queued := func() []time.Time { return c.queue.deadlines(key) }
-	call := hint.WithCaller(hint.WithBacklog(wait, queued), ctx)
-	if s.hasWait() || s.campaigns {
-		call = hint.MarkPersistent(call)
-	}
+	call := hint.With(wait, func(h *hint.Call) {
+		h.Caller = ctx
+		h.Backlog = func() []time.Time { return c.queue.deadlines(key) }
+		if s.hasWait() || s.campaigns {
+			h.Persistent = true
+		}
+	})
 	lease, err := c.locker.Acquire(call, req)
 	granted := err == nil
 	if granted {

@@ -77,7 +77,8 @@ func (w *withdrawal) begin(ctx context.Context) {
 
 // resume makes the remaining attempts, until the Client closes.
 func (w *withdrawal) resume(ctx context.Context) {
-	open := within(hint.MarkOverdue(ctx), w.client.ctx, 0)
+	overdue := hint.With(ctx, func(h *hint.Call) { h.Overdue = true })
+	open := within(overdue, w.client.ctx, 0)
 	defer open.end()
 	err := w.client.repeatRelease(open, w.lease, &w.tries, w.settings)
 	if errors.Is(err, context.Canceled) { // which says nothing about the server

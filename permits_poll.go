@@ -61,7 +61,8 @@ func (sem *semaphore) poll(ctx context.Context) {
 		case first || lastLook: // a refusal may rest on these, so they must ask the server
 			skipped = sem.pollRounds(ctx, sem.client.inspectionRounds(slots))
 		case !confirms: // the backend may reply from a watch
-			skipped = sem.pollRounds(hint.MarkPoll(ctx), sem.client.inspectionRounds(slots))
+			poll := hint.With(ctx, func(h *hint.Call) { h.Poll = true })
+			skipped = sem.pollRounds(poll, sem.client.inspectionRounds(slots))
 		}
 		if confirms {
 			sem.confirm(slots)

@@ -137,7 +137,8 @@ func repanic(recovered any) {
 // giveUp disposes of the lease of a lock in stateReleasing. It keeps the lease for the minimum hold,
 // or else releases it at the server.
 func (l *Lock) giveUp(ctx context.Context, minHold time.Duration) error {
-	ctx = hint.WithCaller(context.WithoutCancel(ctx), ctx)
+	caller := ctx
+	ctx = hint.With(context.WithoutCancel(ctx), func(h *hint.Call) { h.Caller = caller })
 	tries := l.settings.newAttempts(0, time.Until(l.lastDeadline()))
 	err := l.stopRenewals(tries.retryUntil)
 	if minHold > 0 {
@@ -166,7 +167,8 @@ func (l *Lock) giveUp(ctx context.Context, minHold time.Duration) error {
 	l.leaveQueue()
 	l.mu.Unlock()
 	if l.settings.permits > 1 { // a permit is offered to the next caller only after its release
-		ctx = hint.WithBacklog(ctx, func() []time.Time { return l.client.semaphores.deadlines(l) })
+		queued := func() []time.Time { return l.client.semaphores.deadlines(l) }
+		ctx = hint.With(ctx, func(h *hint.Call) { h.Backlog = queued })
 	}
 	err = l.client.repeatRelease(ctx, l.lease, &tries, l.settings)
 	l.forget()

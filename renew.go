@@ -21,7 +21,7 @@ const renewalsPerTTL = 3
 // maxReporting bounds the goroutines that a blocked observer or logger can accumulate.
 const maxReporting = 1024
 
-// fewLocks is the most locks for [hint.WithFewLocks]. On a slow table, a Client with a hundred
+// fewLocks is the most locks for [hint.Call.FewLocksUntil]. On a slow table, a Client with a hundred
 // would lose some if their renewals waited for a connection with no statement in flight.
 const fewLocks = 32
 
@@ -217,7 +217,7 @@ func (r *renewer) send(req *renewal.Request[*Lock]) renewalAttempt {
 	return attempts[0]
 }
 
-// hintFewLocks adds [hint.WithFewLocks] to the context of a request to which it applies.
+// hintFewLocks sets [hint.Call.FewLocksUntil] in the context of a request to which it applies.
 func (r *renewer) hintFewLocks(ctx context.Context, req *renewal.Request[*Lock], sent []*renewalAttempt) context.Context {
 	if !req.IsScheduled() || len(sent) == 0 || r.client.lockCount.Load() > fewLocks {
 		return ctx

@@ -21,7 +21,7 @@ func (b *Backend) Inspect(ctx context.Context, key string) (h locker.Holding, er
 			h = holding(key, Entry{})
 			return nil
 		}
-		isPoll := hint.IsPoll(ctx)
+		isPoll := hint.From(ctx).Poll
 		if isPoll {
 			if streamed, ok := b.followed(key); ok {
 				h = streamed

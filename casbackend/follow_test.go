@@ -16,7 +16,7 @@ const permitPoll = 250 * time.Millisecond
 func (f fixture) pollUntilFree(b *Backend, key string) {
 	f.Helper()
 	for ; ; time.Sleep(permitPoll) {
-		h, err := b.Inspect(hint.MarkPoll(f.Context()), key)
+		h, err := b.Inspect(asPoll(f.Context()), key)
 		f.want(err, nil)
 		if h.Token == 0 {
 			return
@@ -85,11 +85,15 @@ func TestOnlyPollsTrustAStream(t *testing.T) {
 			return ctx.Err()
 		}})
 		lease := f.acquire(f.rival, "k")
-		_, err := b.Inspect(hint.MarkPoll(f.Context()), "k")
+		_, err := b.Inspect(asPoll(f.Context()), "k")
 		f.want(err, nil)
 		f.want(f.rival.Release(f.Context(), lease), nil)
 		if h, err := b.Inspect(f.Context(), "k"); err != nil || h != (locker.Holding{Key: "k", Waiters: -1}) {
 			f.Errorf("Inspect = %+v, %v; want a free key", h, err)
 		}
 	})
+}
+
+func asPoll(ctx context.Context) context.Context {
+	return hint.With(ctx, func(h *hint.Call) { h.Poll = true })
 }

@@ -19,10 +19,26 @@ import (
 // canceled by chance, so it must not shorten the pauses for good.
 const limitLifetime = time.Hour
 
+// callerOf returns the context of the call that ctx's request serves. Without a Client, that is ctx.
+func callerOf(ctx context.Context) context.Context {
+	if caller := hint.From(ctx).Caller; caller != nil {
+		return caller
+	}
+	return ctx
+}
+
+// backlogOf returns the deadlines of the calls that are queued behind ctx's request.
+func backlogOf(ctx context.Context) []time.Time {
+	if deadlines := hint.From(ctx).Backlog; deadlines != nil {
+		return deadlines()
+	}
+	return nil
+}
+
 // hasLeft reports whether the caller of a request has given up. A lock's own context does not count,
 // because it always ends before the release.
 func hasLeft(ctx context.Context) bool {
-	caller := hint.Caller(ctx)
+	caller := callerOf(ctx)
 	return caller.Err() != nil && !errors.Is(context.Cause(caller), locker.ErrReleased)
 }
 
@@ -39,7 +55,7 @@ func (c *Call) NoteFailure(ctx context.Context) {
 // hiddenLimit returns how long the caller is assumed to wait, whatever its deadline. It returns false if
 // no pause has recently cost a call for the key, or this caller cannot give up.
 func (p *Policy) hiddenLimit(ctx context.Context, key string) (limit time.Duration, ok bool) {
-	if hint.Caller(ctx).Done() == nil {
+	if callerOf(ctx).Done() == nil {
 		return 0, false
 	}
 	return p.Limits.Get(key)

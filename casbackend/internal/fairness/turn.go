@@ -4,8 +4,6 @@ import (
 	"context"
 	"sync/atomic"
 	"time"
-
-	"github.com/locker/locker/internal/hint"
 )
 
 // PollsPerTurn is the length of a turn.
@@ -113,7 +111,7 @@ func (c *Call) GiveWay(ctx context.Context) {
 			return 0
 		}
 		own, _ := ctx.Deadline()
-		queue := append([]time.Time{own}, hint.Backlog(ctx)...)
+		queue := append([]time.Time{own}, backlogOf(ctx)...)
 		timeLeft := min(harmlessPause(queue, began, last.longestHold)-time.Since(began), c.timeToSpare(ctx))
 		// If the previous caller gave up too, the work probably runs until its context ends. This caller
 		// will then give up with or without a pause, so the pause is not to blame.
@@ -192,7 +190,7 @@ func (p *Policy) EndRelease(ctx context.Context, key string, last *Release, err 
 		return
 	}
 	began := time.Now()
-	deadline, _ := hint.Caller(ctx).Deadline()
+	deadline, _ := callerOf(ctx).Deadline()
 	limit, limited := p.hiddenLimit(ctx, key)
 	pauseWhile(ctx, p.releasePause(last, began, deadline, limit, limited), func() time.Duration {
 		switch {
@@ -201,7 +199,7 @@ func (p *Policy) EndRelease(ctx context.Context, key string, last *Release, err 
 		case last.demanded:
 			return forever
 		}
-		return harmlessPause(hint.Backlog(ctx), began, last.longestHold) - time.Since(began)
+		return harmlessPause(backlogOf(ctx), began, last.longestHold) - time.Since(began)
 	})
 	if hasLeft(ctx) && !last.demanded {
 		p.noteLostCall(key, last.called)

@@ -74,9 +74,9 @@ type call struct {
 type callKey struct{}
 
 // Do runs a new call. In a known outage it interrupts a call that gets no reply, unless ctx is marked
-// with [hint.MarkPersistent].
+// with [hint.Call.Persistent].
 func (t *Tracker) Do(ctx context.Context, run func(context.Context) error) error {
-	if known := t.knownOutage(); known != nil && !hint.IsPersistent(ctx) {
+	if known := t.knownOutage(); known != nil && !hint.From(ctx).Persistent {
 		return t.doOnce(ctx, known, run)
 	}
 	return run(context.WithValue(ctx, callKey{}, call{tracker: t}))

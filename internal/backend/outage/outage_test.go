@@ -72,7 +72,7 @@ func TestOutageIsKnownAfterARoutineEvent(t *testing.T) {
 		if !s.isKnown(t.Context()) {
 			t.Error("it is not known")
 		}
-		if s.isKnown(hint.MarkPersistent(t.Context())) {
+		if s.isKnown(hint.With(t.Context(), persistent)) {
 			t.Error("a call that persists is hurried")
 		}
 	})
@@ -97,7 +97,7 @@ func TestImpatientCallsMakeNoOutageKnown(t *testing.T) {
 		defer calls.Wait()
 		for i := range 200 {
 			calls.Go(func() {
-				ctx, cancel := context.WithTimeout(hint.MarkPersistent(t.Context()), 3*time.Second)
+				ctx, cancel := context.WithTimeout(hint.With(t.Context(), persistent), 3*time.Second)
 				defer cancel()
 				_ = s.Read(ctx, s.request)
 			})
@@ -183,3 +183,5 @@ func TestLateCallThatGetsAReplyMayWait(t *testing.T) {
 		}
 	})
 }
+
+func persistent(h *hint.Call) { h.Persistent = true }

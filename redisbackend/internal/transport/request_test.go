@@ -104,7 +104,7 @@ func TestReplyAfterTheCallerHasLeft(t *testing.T) {
 			n := Borrow(client, Config{Redis: *client.Options()})
 			defer n.Close()
 			tracker := knownOutage(t)
-			_ = tracker.Do(hint.MarkPersistent(ctx), func(ctx context.Context) error {
+			_ = tracker.Do(hint.With(ctx, func(h *hint.Call) { h.Persistent = true }), func(ctx context.Context) error {
 				c.send(ctx, n)
 				return nil
 			})

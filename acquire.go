@@ -192,7 +192,7 @@ func (c *Client) awaitAdmission(wait context.Context, key string, w *waiter) (bo
 		return true, nil
 	}
 	if !w.deadline.IsZero() {
-		stop := c.scheduleLook(wait, key, w)
+		stop := c.scheduleInspection(wait, key, w)
 		defer stop()
 	}
 	admitted, err := c.queue.await(wait, key, w)

@@ -111,7 +111,7 @@ func (l *Lock) onTimer() {
 // resetTimer schedules the next onTimer of a valid lock. The caller holds l.mu.
 func (l *Lock) resetTimer() { l.timer.Reset(l.untilNextCheck()) }
 
-// untilNextCheck returns the time until onTimer must look at a valid lock again. It reads the
+// untilNextCheck returns the time until onTimer must check a valid lock again. It reads the
 // clock itself, because a pause since the caller's reading would make the timer late by as much.
 func (l *Lock) untilNextCheck() time.Duration {
 	now := l.client.clock.Now()

@@ -14,7 +14,7 @@ import (
 // Inspector is for backend authors. It is an optional interface for a [Locker] that can report who
 // holds a key. [Client.Inspect] uses it.
 //
-// Client also uses it to look for a free permit. But a type that embeds a backend and changes its
+// Client also uses it to find a free permit. But a type that embeds a backend and changes its
 // keys inherits an Inspect that reads the wrong ones. So Client tries every slot before it refuses a
 // call, unless the Inspector has the method InspectsFor of [BatchInspector] and that returns true.
 // Only then does Client also inspect a key to learn why a queued wait is timing out.

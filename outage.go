@@ -124,7 +124,7 @@ func (d *downtime) record(sent time.Time, err error) {
 		d.lastReply = time.Now()
 	case failed && sent.Before(d.lastReply): // the server has worked meanwhile
 	case failed:
-		mayHaveRecovered := sent.Sub(d.lastFailure) > pace.Pause // no call has looked
+		mayHaveRecovered := sent.Sub(d.lastFailure) > pace.Pause // no call has tried
 		if d.began.IsZero() || mayHaveRecovered {
 			d.began = sent
 		}

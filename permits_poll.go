@@ -17,12 +17,12 @@ const (
 	// confirmDelay is how soon all slots are tried after a doubtful first inspection, because a permit
 	// may have been free all along. It lets the first waiter join the queue at the server before that.
 	confirmDelay = 5 * time.Millisecond
-	// lastLookLead is how long before its end a wait looks for a free slot once more, besides the time
+	// lastPollLead is how long before its end a wait polls for a free slot once more, besides the time
 	// that the requests take. It allows for a late timer and a slow reply.
-	lastLookLead = 50 * time.Millisecond
-	// lastLookShared is the age up to which a poll also serves as another wait's last look. It bounds
+	lastPollLead = 50 * time.Millisecond
+	// lastPollShared is the age up to which a poll also serves as another wait's last poll. It bounds
 	// the polls when many waits end at about the same time.
-	lastLookShared = lastLookLead / 2
+	lastPollShared = lastPollLead / 2
 	// maxInspectionRounds is the most groups that inspectionRounds returns.
 	maxInspectionRounds = 2
 )
@@ -37,28 +37,28 @@ func (sem *semaphore) startPolling(ctx context.Context) {
 	sem.client.work.Go(func() { sem.poll(ctx) })
 }
 
-// poll looks for free slots until ctx is done.
+// poll searches for free slots until ctx is done.
 //
 // Normally each poll inspects the slots. A doubtful Inspector may read the wrong keys, so with one,
-// every other poll confirms instead: it has the first waiter try all slots. The last look of a wait
+// every other poll confirms instead: it has the first waiter try all slots. The last poll of a wait
 // then does both.
 func (sem *semaphore) poll(ctx context.Context) {
 	interval := sem.pollInterval()
 	backoff := pace.Backoff{Min: interval / 4, Max: interval} // so that a short hold costs a short wait
 	doubtful := sem.client.doubtsInspector()
-	lastLook := false
+	lastPoll := false
 	for n := 0; ctx.Err() == nil; n++ {
 		first, odd := n == 0, n%2 == 1
-		confirms := doubtful && (odd || lastLook)
+		confirms := doubtful && (odd || lastPoll)
 		conclusive := !doubtful || confirms
 		if conclusive {
-			sem.noteLook()
+			sem.notePoll()
 		}
 
 		slots := sem.client.candidateSlots(sem.key, sem.permits)
 		var skipped [][]int
 		switch {
-		case first || lastLook: // a refusal may rest on these, so they must ask the server
+		case first || lastPoll: // a refusal may rest on these, so they must ask the server
 			skipped = sem.pollRounds(ctx, sem.client.inspectionRounds(slots))
 		case !confirms: // the backend may reply from a watch
 			poll := hint.With(ctx, func(h *hint.Call) { h.Poll = true })
@@ -74,7 +74,7 @@ func (sem *semaphore) poll(ctx context.Context) {
 		if mayHaveOverlooked {
 			delay = confirmDelay
 		}
-		lastLook = sem.awaitNextPoll(ctx, delay, skipped)
+		lastPoll = sem.awaitNextPoll(ctx, delay, skipped)
 	}
 }
 
@@ -94,8 +94,8 @@ func (sem *semaphore) pollsAreOverdue() bool {
 	return time.Since(sem.heldAt) > sem.pollInterval()+longestPoll
 }
 
-// untilLastLook returns how soon a waiter has to call lookNow to get a free slot by its deadline.
-func (sem *semaphore) untilLastLook(deadline time.Time) time.Duration {
+// untilLastPoll returns how soon a waiter has to call hastenPoll to get a free slot by its deadline.
+func (sem *semaphore) untilLastPoll(deadline time.Time) time.Duration {
 	roundTrips := maxInspectionRounds + 1 // and one attempt
 	_, inspects := As[Inspector](sem.client.locker)
 	triesEverySlot := !inspects || sem.client.doubtsInspector()
@@ -105,30 +105,30 @@ func (sem *semaphore) untilLastLook(deadline time.Time) time.Duration {
 	sem.mu.Lock()
 	defer sem.mu.Unlock()
 	requests := time.Duration(roundTrips) * sem.roundTrip
-	return time.Until(deadline) - requests - lastLookLead
+	return time.Until(deadline) - requests - lastPollLead
 }
 
-// lookNow brings the next poll forward, unless one has only just begun.
-func (sem *semaphore) lookNow() {
+// hastenPoll brings the next poll forward, unless one has only just begun.
+func (sem *semaphore) hastenPoll() {
 	sem.mu.Lock()
 	defer sem.mu.Unlock()
-	if time.Since(sem.lookedAt) > lastLookShared {
+	if time.Since(sem.polledAt) > lastPollShared {
 		notify(sem.pollNow)
 	}
 }
 
-// noteLook records the start of a poll that cannot overlook a free slot.
-func (sem *semaphore) noteLook() {
+// notePoll records the start of a poll that cannot overlook a free slot.
+func (sem *semaphore) notePoll() {
 	sem.mu.Lock()
 	defer sem.mu.Unlock()
-	sem.lookedAt = time.Now()
+	sem.polledAt = time.Now()
 }
 
-// awaitNextPoll waits for delay, and reports whether lookNow cut it short.
+// awaitNextPoll waits for delay, and reports whether hastenPoll cut it short.
 //
 // Meanwhile it inspects the rounds that the last poll skipped, if the offers run out. It does not
 // start over, so each slot is inspected at most once per delay.
-func (sem *semaphore) awaitNextPoll(ctx context.Context, delay time.Duration, skipped [][]int) (lastLook bool) {
+func (sem *semaphore) awaitNextPoll(ctx context.Context, delay time.Duration, skipped [][]int) (lastPoll bool) {
 	timer := time.NewTimer(delay)
 	defer timer.Stop()
 	for {

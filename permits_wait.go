@@ -42,7 +42,7 @@ func (c *Client) awaitPermit(ctx, wait context.Context, key string, s *settings)
 		return nil, err
 	}
 
-	deadline, needsLastLook := wait.Deadline()
+	deadline, needsLastPoll := wait.Deadline()
 	for wait.Err() == nil {
 		offer, target := sem.next(ctx, w, queued.slot)
 		// With an offer, next names no target, and the wait at the server stays as it is.
@@ -69,16 +69,16 @@ func (c *Client) awaitPermit(ctx, wait context.Context, key string, s *settings)
 		}
 
 		// A wait must not end with ErrHeld because of an old poll, so it asks for a last one.
-		var lastLook <-chan time.Time
-		if needsLastLook {
-			lastLook = time.NewTimer(sem.untilLastLook(deadline)).C
+		var lastPoll <-chan time.Time
+		if needsLastPoll {
+			lastPoll = time.NewTimer(sem.untilLastPoll(deadline)).C
 		}
 		select {
 		case r := <-queued.result:
 			return finish(r.lock, r.err)
-		case <-lastLook:
-			needsLastLook = false
-			sem.lookNow()
+		case <-lastPoll:
+			needsLastPoll = false
+			sem.hastenPoll()
 		case <-w.wake:
 		case <-wait.Done():
 		}
@@ -158,7 +158,7 @@ type semaphore struct {
 	demand      chan struct{}      // tells it that a waiter may have no offer
 	pollNow     chan struct{}      // tells it that a wait is about to end
 
-	lookedAt  time.Time     // when the latest poll began that cannot overlook a free slot
+	polledAt  time.Time     // when the latest poll began that cannot overlook a free slot
 	heldAt    time.Time     // when a slot was last found held
 	roundTrip time.Duration // how long the latest inspection or attempt took that found one held
 	wokeAllAt time.Time     // when wakeAll last took effect

@@ -51,10 +51,10 @@ func (b *Backend) Acquire(ctx context.Context, req locker.Request) (lease locker
 type acquisition struct {
 	*Backend
 	req   locker.Request
-	fair  fairness.Call // decides only when to look at the key
+	fair  fairness.Call // decides only when to try the key
 	wrote bool          // a write has taken effect, or still may
 
-	seen Entry // by the latest look
+	seen Entry // by the latest try
 
 	lostRace bool      // its latest write has met a conflict
 	beaten   time.Time // when it last found that a rival had won such a race; zero if none has
@@ -66,7 +66,7 @@ const (
 	pollGrowth       = 3
 )
 
-// run looks at the key, and pauses between looks, until the key is granted or the call fails.
+// run tries the key, and pauses between tries, until the key is granted or the call fails.
 func (a *acquisition) run(ctx context.Context) (locker.Lease, error) {
 	w := a.startWait(a.req.Key)
 	defer w.end()
@@ -76,7 +76,7 @@ func (a *acquisition) run(ctx context.Context) (locker.Lease, error) {
 		a.fair.GiveWay(ctx)
 		start := time.Now()
 		lease, err := a.try(ctx)
-		a.fair.LookTook = time.Since(start)
+		a.fair.TryTook = time.Since(start)
 		switch {
 		case err == nil:
 			return lease, nil
@@ -85,7 +85,7 @@ func (a *acquisition) run(ctx context.Context) (locker.Lease, error) {
 			return locker.Lease{}, err
 		case errors.Is(err, locker.ErrHeld):
 			held = err
-			sleep, limit := a.fair.NextLook(ctx, a.seen.Token, delay)
+			sleep, limit := a.fair.NextTry(ctx, a.seen.Token, delay)
 			w.pause(ctx, jitter(sleep), a.seen, limit)
 			delay = min(pollGrowth*sleep, a.opts.PollInterval)
 		case ctx.Err() == nil: // anything but the end of a wait
@@ -96,7 +96,7 @@ func (a *acquisition) run(ctx context.Context) (locker.Lease, error) {
 			return locker.Lease{}, err
 		case time.Since(start) > pace.Silence: // the wait ended while the store was silent
 			return locker.Lease{}, backend.Unavailable(err)
-		default: // the wait ended, and the key was held at the last look
+		default: // the wait ended, and the key was held at the last try
 			return locker.Lease{}, fmt.Errorf("%w: %w", ctx.Err(), held)
 		}
 	}
@@ -111,7 +111,7 @@ func (a *acquisition) keepsLosing(err error) bool {
 	return justBeaten && !silent
 }
 
-// see records a look at the key. A conflict alone is no evidence of a rival, because a blocked record
+// see records a read of the key. A conflict alone is no evidence of a rival, because a blocked record
 // causes one too.
 func (a *acquisition) see(e Entry) {
 	grantedMeanwhile := e.Token != a.seen.Token && e.ID != "" && e.ID != a.req.ID

@@ -10,7 +10,7 @@ import (
 	"github.com/locker/locker/casbackend/internal/fairness"
 )
 
-func TestWaitLooksShortlyBeforeItEnds(t *testing.T) {
+func TestWaitTriesShortlyBeforeItEnds(t *testing.T) {
 	const delay = 2 * time.Millisecond
 	silent := func(ctx context.Context, _ int32) error { <-ctx.Done(); return ctx.Err() }
 	for _, wait := range []time.Duration{60 * time.Millisecond, 250 * time.Millisecond, time.Second, 3 * time.Second} {

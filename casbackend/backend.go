@@ -66,7 +66,7 @@ type Backend struct {
 	followers followers
 	repeats   repeater // of writes
 	clock     clockCheck
-	wrote     chan struct{} // holds a value if a record was written since the collector last looked
+	wrote     chan struct{} // holds a value if a record was written since the collector last ran
 }
 
 // New returns a Backend on store. If the store is a [Deleter] or a [Pruner], New deletes one batch

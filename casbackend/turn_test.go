@@ -257,7 +257,7 @@ func TestGapsDoNotStarveADistantWaiter(t *testing.T) {
 	}
 }
 
-// noNotices is the Store of a process that posts none, as in releases before aa30b7e.
+// noNotices is the Store of a process that posts none, as before format 4.
 type noNotices struct{ Store }
 
 func (s noNotices) Put(ctx context.Context, key string, old Version, rec Record) (Version, error) {
@@ -327,7 +327,7 @@ func TestWaiterThatLeftCausesNoRefusal(t *testing.T) {
 	}
 }
 
-// A notice must be refreshed, although a stream gives the waiter no reason to look.
+// A notice must be refreshed, although a stream gives the waiter no reason to try.
 func TestNoticeOutlastsLongHold(t *testing.T) {
 	run(t, func(f fixture) {
 		holder := f.open(&distant{Store: f.store})

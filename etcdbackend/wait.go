@@ -113,12 +113,12 @@ func (w *waiter) watchAhead(ctx context.Context) (stop func()) {
 		gap = w.moved
 	}
 	ahead := w.pos.Ahead
-	look := func(ctx context.Context) {
+	inspect := func(ctx context.Context) {
 		if w.backend.queues.Gone(ctx, ahead) {
 			w.unsure.Set()
 		}
 	}
-	return w.backend.watcher.DeletionWithLooks(ctx, ahead.Key, w.pos.Revision, w.moved, gap, look)
+	return w.backend.watcher.DeletionWithInspections(ctx, ahead.Key, w.pos.Revision, w.moved, gap, inspect)
 }
 
 // promote reads the waiter's position. It renews the lease in the same round trip, in case the

@@ -88,7 +88,7 @@ func TestSilentWatch(t *testing.T) {
 	must(t, servertest.Receive(t, done))
 }
 
-func TestWaiterWithoutAWatchLooks(t *testing.T) {
+func TestWaiterWithoutAWatchInspects(t *testing.T) {
 	t.Parallel()
 	watches := watchTap{send: func(ctx context.Context, _ int32, _ *pb.WatchRequest) error { return hang(ctx) }}
 	b := shared(t).dial(watches.on("Watch"))

@@ -84,7 +84,7 @@ func TestChangedPeriodWarnsOnlyWithoutASuccess(t *testing.T) {
 	}
 }
 
-// A process of 6cd1220 drops the list of successes whenever it runs the job.
+// A process that knows only format 3 drops the list of successes whenever it runs the job.
 func TestDroppedHistoryIsNoEvidence(t *testing.T) {
 	const value = `{"version":1,"last_failure":{"outcome":"failed","period":"1"},"newest_period":"5","succeeded_period":"3"}` + "\n"
 	onSite(t, func(t *testing.T, s *site) {

@@ -283,7 +283,7 @@ func TestHistoryFitsBesideTheLargestCheckpoint(t *testing.T) {
 	})
 }
 
-// A record of 6cd1220 has no run IDs and no list of successes.
+// A record of format 3 has no run IDs and no list of successes.
 func TestReleasedRecord(t *testing.T) {
 	const value = `{"version":1,"last":{"outcome":"failed","token":7,"holder":"a","period":"2","started":"1999-12-31T00:00:00Z"},` +
 		`"newest_period":"2","succeeded_period":"1","checkpoint_period":"2"}` + "\n3"

@@ -26,7 +26,7 @@ type request struct {
 	cancel         context.CancelFunc // stops the attempts
 	decided        chan struct{}      // closed when no more attempts will be made
 
-	err   error  // the result of the latest attempt, or of a look or round since then
+	err   error  // the result of the latest attempt, or of a try or round since then
 	grant *grant // the latest attempt that was sent; earlier ones have ended
 	// leftQueue, if not nil, is closed when the session in which the request waited holds no more locks.
 	leftQueue chan struct{}

@@ -62,7 +62,7 @@ type Backend struct {
 	pool      *pool.Pool
 	gate      *backend.Gate
 	outages   *outage.Tracker
-	looks     lookPlaces
+	tries     tryPlaces
 	finished  backend.Finished
 	closeOnce sync.Once
 
@@ -76,7 +76,7 @@ type Backend struct {
 	blocked      error     // set while a migration has locked the token sequence
 	nextProbe    time.Time // when one attempt may check whether it still has
 
-	latestLook *lookResult // nil before the first
+	latestTry *tryResult // nil before the first
 }
 
 // New returns a Backend that opens its own connections with config, which must come from
@@ -133,7 +133,7 @@ func newBackend(config *pgx.ConnConfig, opts Options) (*Backend, error) {
 		gate:     backend.NewGate(),
 		tokens:   &token.Source{Sequence: sequence, Create: !opts.WithoutDDL},
 		records:  query.RecordsBeside(opts.Sequence, opts.Prefix),
-		looks:    newLookPlaces(),
+		tries:    newTryPlaces(),
 		requests: make(map[string]*request),
 		grants:   make(map[int64][]*grant),
 		rounds:   make(map[int64]*readersRound),

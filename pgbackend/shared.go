@@ -107,7 +107,7 @@ func (b *Backend) awaitRounds(
 			}
 			return reply
 		}
-		b.noteCause(ctx, r, r.held()) // replaces the error of a failed look
+		b.noteCause(ctx, r, r.held()) // replaces the error of a failed try
 		reply = again(reservation.SQL.Resume(r.key) + reservation.WaitPrefix(r.key, query.Exclusive, maxWait))
 	}
 }

@@ -187,25 +187,25 @@ func TestWriterKeepsItsPositionWhileOthersTakeTurns(t *testing.T) {
 }
 
 // With many more keys than sessions, a request's next turn comes after its deadline.
-func TestWaitWithoutASessionLooksBeforeItEnds(t *testing.T) {
+func TestWaitWithoutASessionTriesBeforeItEnds(t *testing.T) {
 	t.Parallel()
 	id := []byte(fmt.Sprint(query.KeyOf(t.Name()+":", "k").Lock))
-	var looks atomic.Int64
+	var tries atomic.Int64
 	l := tap(t, shared(t)+"&waiters=1", func(_ *tapped, p []byte) ([]byte, error) {
 		if bytes.Contains(p, id) {
-			looks.Add(1)
+			tries.Add(1)
 		}
 		return p, nil
 	})
 	other := open(t, shared(t))
 	standBy(t, l, other, 300)
 	acquire(t, other, request("k"))
-	// A busy machine can make one wait miss its last look.
-	eventually(t, "a wait looks twice", func() bool {
-		looks.Store(0)
+	// A busy machine can make one wait miss its last try.
+	eventually(t, "a wait tries twice", func() bool {
+		tries.Store(0)
 		ctx, cancel := context.WithTimeout(t.Context(), 500*time.Millisecond)
 		defer cancel()
 		<-wait(ctx, l, request("k"))
-		return looks.Load() >= 2
+		return tries.Load() >= 2
 	})
 }

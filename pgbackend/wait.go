@@ -2,10 +2,8 @@ package pgbackend
 
 import (
 	"context"
-	"errors"
 	"time"
 
-	"github.com/locker/locker"
 	"github.com/locker/locker/internal/backend/pgerr"
 	"github.com/locker/locker/internal/pace"
 	"github.com/locker/locker/pgbackend/internal/pool"
@@ -34,25 +32,25 @@ func (b *Backend) wait(ctx context.Context, r *request) error {
 			return err
 		}
 	}
-	untilLastLook, cancel := beforeLastLook(ctx)
+	untilLastTry, cancel := beforeLastTry(ctx)
 	defer cancel()
-	queuing, leave := context.WithCancel(untilLastLook)
-	finishLooking := b.lookWhileQueued(ctx, queuing, leave, r)
+	queuing, leave := context.WithCancel(untilLastTry)
+	finishTrying := b.tryWhileQueued(ctx, queuing, leave, r)
 	reservation, queued, err := b.pool.ReserveWaiter(queuing, r.need())
-	b.noteCause(queuing, r, err) // a look in flight may outlast the caller
+	b.noteCause(queuing, r, err) // a try in flight may outlast the caller
 
-	if lookErr := finishLooking(); !errors.Is(lookErr, locker.ErrHeld) { // a look has got the key, or has failed
+	if tryErr := finishTrying(); !keepsWaiting(tryErr) { // a try has got the key, or has failed
 		if err == nil {
 			reservation.Free()
 		}
-		return lookErr
+		return tryErr
 	}
 	serverFull := pgerr.Code(err) == wire.TooManyConnections
 	if serverFull {
-		pace.Sleep(untilLastLook, maxWait)
+		pace.Sleep(untilLastTry, maxWait)
 	}
-	lastLookIsDue := err != nil && untilLastLook.Err() != nil
-	if serverFull || lastLookIsDue { // poll on a session that is already open
+	lastTryIsDue := err != nil && untilLastTry.Err() != nil
+	if serverFull || lastTryIsDue { // poll on a session that is already open
 		if err := ctx.Err(); err != nil {
 			return err
 		}
@@ -83,14 +81,14 @@ func waitLimit(queued int) time.Duration {
 	return max(share, minWait)
 }
 
-// lastLookLead is how long before its deadline a request stops waiting for a waiter's session, and
+// lastTryLead is how long before its deadline a request stops waiting for a waiter's session, and
 // tries the key once more.
-const lastLookLead = 75 * time.Millisecond
+const lastTryLead = 75 * time.Millisecond
 
-// beforeLastLook returns a context that ends when the last look of ctx is due, unless that has passed.
-func beforeLastLook(ctx context.Context) (context.Context, context.CancelFunc) {
-	if deadline, ok := ctx.Deadline(); ok && time.Until(deadline) > lastLookLead {
-		return context.WithDeadline(ctx, deadline.Add(-lastLookLead))
+// beforeLastTry returns a context that ends when the last try of ctx is due, unless that has passed.
+func beforeLastTry(ctx context.Context) (context.Context, context.CancelFunc) {
+	if deadline, ok := ctx.Deadline(); ok && time.Until(deadline) > lastTryLead {
+		return context.WithDeadline(ctx, deadline.Add(-lastTryLead))
 	}
 	return ctx, func() {}
 }

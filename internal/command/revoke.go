@@ -18,7 +18,7 @@ import (
 const (
 	// outageWait is how long a revocation retries an outage.
 	outageWait = 15 * time.Second
-	// revokePoll is the pause between its looks at the lock.
+	// revokePoll is the pause between its inspections of the lock.
 	revokePoll = 200 * time.Millisecond
 	// revokedTTL is the least that the lease of a revocation lasts.
 	revokedTTL = time.Second
@@ -35,7 +35,7 @@ func revoke(ctx context.Context, l locker.Locker, url string, find finder, limit
 	began, replied := time.Now(), time.Now()
 	explained := !showAdvice
 	longest := limit + l.Capabilities().Expiry // so that a TTL as long as the limit is awaited
-	var waitUntil time.Time                    // counts from the look that finds the lock revoked
+	var waitUntil time.Time                    // counts from the inspection that finds the lock revoked
 	for ctx.Err() == nil {
 		if !r.revoked {
 			waitUntil = time.Now().Add(longest)
@@ -71,8 +71,8 @@ type revocation struct {
 
 	found   bool           // the grant has been seen
 	revoked bool           // its holder can no longer renew it
-	held    locker.Holding // at the latest look
-	expires time.Time      // of its lease, at the latest look
+	held    locker.Holding // at the latest inspection
+	expires time.Time      // of its lease, at the latest inspection
 }
 
 // printStillLocked describes a key whose lock is revoked, with what this process does about it. It also
@@ -104,8 +104,8 @@ func shortBound(d time.Duration) string {
 	return strings.TrimSuffix((d + time.Minute - 1).Truncate(time.Minute).String(), "0s")
 }
 
-// advance looks at the grant, and takes it from its holder if it still has one. It reports whether
-// the grant has ended since the first look.
+// advance inspects the grant, and takes it from its holder if it still has one. It reports whether
+// the grant has ended since the first inspection.
 //
 // The lease is transferred and not broken, so the key stays locked at least until it would have
 // expired. The holder's process can free it sooner; see freeRevoked.
@@ -141,7 +141,7 @@ func (r *revocation) advance(ctx context.Context) (free bool, err error) {
 		err = r.locker.Release(ctx, lease)
 		free = err == nil
 	}
-	if errors.Is(err, locker.ErrLost) { // a step may have begun or ended, which the next look shows
+	if errors.Is(err, locker.ErrLost) { // a step may have begun or ended, which the next inspection shows
 		return false, nil
 	}
 	return free, err

@@ -76,7 +76,7 @@ func (j *job) underTicket(ctx context.Context, client *locker.Client, work func(
 			return err
 		}
 		err = j.runStep(ctx, client, held, work)
-		// Another step may have attached the lock first. The next look tells that from its end.
+		// Another step may have attached the lock first. The next inspection tells that from its end.
 		maybeOvertaken := errors.Is(err, locker.ErrTicketGone) && held.ID != tried
 		if !maybeOvertaken {
 			return err
@@ -107,14 +107,14 @@ func (j *job) runStep(ctx context.Context, client *locker.Client, held locker.Ho
 	return err
 }
 
-// ticketPoll is how often a run with --wait looks whether another step has ended.
+// ticketPoll is how often a run with --wait checks whether another step has ended.
 const ticketPoll = 500 * time.Millisecond
 
-// awaitTicket returns the lock of j.ticket once no other step has it. It looks at least once.
+// awaitTicket returns the lock of j.ticket once no other step has it. It inspects at least once.
 func (j *job) awaitTicket(ctx context.Context, l locker.Locker, deadline time.Time) (locker.Holding, error) {
 	for {
-		looking, cancel := context.WithTimeout(ctx, serverTimeout)
-		held, err := findTicket(looking, l, *j.ticket)
+		inspecting, cancel := context.WithTimeout(ctx, serverTimeout)
+		held, err := findTicket(inspecting, l, *j.ticket)
 		cancel()
 		switch id := ticket.ID(held.ID); {
 		case err != nil:

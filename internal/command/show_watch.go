@@ -45,8 +45,8 @@ func watchRenewal(ctx context.Context, l locker.Locker, first holding, limit tim
 	mustEndBy := first.Remaining + time.Second + l.Capabilities().Expiry
 	for pace.Sleep(ctx, watchPoll) {
 		elapsed := time.Since(began) // before the request, so that a slow reply does not move the end
-		look, cancel := context.WithTimeout(ctx, serverTimeout)
-		h, err := inspect(look, l, first.Key)
+		inspecting, cancel := context.WithTimeout(ctx, serverTimeout)
+		h, err := inspect(inspecting, l, first.Key)
 		cancel()
 		switch {
 		case err != nil:

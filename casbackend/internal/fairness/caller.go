@@ -70,35 +70,35 @@ func shareUntil(deadline, began time.Time) time.Duration {
 // TimerSlack allows for a timer that fires late on a busy machine.
 const TimerSlack = 25 * time.Millisecond
 
-// timeToSpare returns the time until the call must look at the key for the last time, so that a grant
+// timeToSpare returns the time until the call must try the key for the last time, so that a grant
 // still arrives before ctx's deadline.
 func (c *Call) timeToSpare(ctx context.Context) time.Duration {
 	deadline, ok := ctx.Deadline()
 	if !ok {
 		return forever
 	}
-	look := c.LookTook
-	if look == 0 && c.follows != nil {
-		look = c.follows.took
+	took := c.TryTook
+	if took == 0 && c.follows != nil {
+		took = c.follows.took
 	}
-	grant := 3 * look // a read, and a write that may be twice as slow
+	grant := 3 * took // a read, and a write that may be twice as slow
 	wholeWait := deadline.Sub(c.began)
 	slack := min(TimerSlack, wholeWait/4)
 	return time.Until(deadline) - grant - slack
 }
 
-// NextLook records that the call will wait for the grant with the token. It returns how long to sleep
+// NextTry records that the call will wait for the grant with the token. It returns how long to sleep
 // between polls, which is at most delay. Limit is how long the waiter may pause even if it has no news:
-// until its last look, or until its next notice is due.
-func (c *Call) NextLook(ctx context.Context, token uint64, delay time.Duration) (sleep, limit time.Duration) {
+// until its last try, or until its next notice is due.
+func (c *Call) NextTry(ctx context.Context, token uint64, delay time.Duration) (sleep, limit time.Duration) {
 	c.atRisk = false // the pause has served another process
 	nextNotice := c.NoteRefusal(token)
 	limit = c.timeToSpare(ctx)
-	if limit <= 0 { // that was the last look
+	if limit <= 0 { // that was the last try
 		limit = forever
 	}
 	if overtaken := !nextNotice.IsZero(); overtaken {
-		return min(delay, c.overtakenDelay(c.LookTook)), min(limit, time.Until(nextNotice))
+		return min(delay, c.overtakenDelay(c.TryTook)), min(limit, time.Until(nextNotice))
 	}
 	return delay, limit
 }

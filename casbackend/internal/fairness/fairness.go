@@ -46,12 +46,12 @@ func New(rules Rules, read func(ctx context.Context, key string) Notice, post fu
 // Call is the state of one Acquire.
 type Call struct {
 	*Policy
-	key      string
-	noWait   bool
-	began    time.Time
-	LookTook time.Duration // the latest look at the key; Acquire sets it
+	key     string
+	noWait  bool
+	began   time.Time
+	TryTook time.Duration // the latest try of the key; Acquire sets it
 
-	follows *Release // this Backend's release that preceded the latest look, or nil
+	follows *Release // this Backend's release that preceded the latest try, or nil
 	atRisk  bool     // it has made a pause that is to blame if the caller gives up
 	demand  *demand  // nil until the key is refused
 }

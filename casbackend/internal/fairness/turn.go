@@ -29,10 +29,10 @@ func (r Rules) minUsableGap() time.Duration { return r.Poll / grantsPerPoll }
 func (r Rules) TurnLength() time.Duration { return PollsPerTurn * r.Poll }
 
 // overtakenDelay returns the longest sleep of a waiter whose holder may be retaking the key. That
-// holder pauses for only one poll interval, so the waiter subtracts the time of its last look. To
+// holder pauses for only one poll interval, so the waiter subtracts the time of its last try. To
 // spare a slow store, it subtracts at most an eighth. A distant waiter can therefore miss a pause.
-func (r Rules) overtakenDelay(lookTook time.Duration) time.Duration {
-	return r.Poll - min(lookTook, r.Poll/8)
+func (r Rules) overtakenDelay(tryTook time.Duration) time.Duration {
+	return r.Poll - min(tryTook, r.Poll/8)
 }
 
 // turn is a run of grants of one key to this Backend, each within a poll of the previous release.
@@ -57,7 +57,7 @@ func (t turn) hasGaps() bool { return t.usable >= t.held/3 }
 type Grant struct {
 	turn                  // to which it belongs
 	granted time.Time     // when Acquire got the lease
-	took    time.Duration // the look that got it, which is an estimate for the next grant
+	took    time.Duration // the try that got it, which is an estimate for the next grant
 	called  time.Time     // when that Acquire began
 	atRisk  bool          // see Call.atRisk
 }
@@ -122,7 +122,7 @@ func (c *Call) GiveWay(ctx context.Context) {
 	})
 }
 
-// NoteGrant records that a look, which has just ended, got a token that has replaced the previous one.
+// NoteGrant records that a try, which has just ended, got a token that has replaced the previous one.
 func (c *Call) NoteGrant(token, previous uint64, took time.Duration) Grant {
 	now := time.Now()
 	last := c.follows

@@ -18,8 +18,8 @@ import (
 // member refuses watches.
 const restartDelay = 100 * time.Millisecond
 
-// lookInterval is the pause before each look.
-const lookInterval = time.Second
+// inspectionInterval is the pause before each inspection.
+const inspectionInterval = time.Second
 
 // Watcher creates watches on a shared stream.
 type Watcher struct {
@@ -37,7 +37,7 @@ type Handler func(clientv3.WatchResponse) error
 //
 // The watch starts and restarts at the member's current revision, because etcd serves a watch that
 // starts in the past only every 100 ms. Each start yields a response with Created set, and the
-// handler must then look for what it has missed.
+// handler must then check what it has missed.
 func (w *Watcher) Run(ctx context.Context, key string, handle Handler, opts ...clientv3.OpOption) {
 	opts = append(opts, clientv3.WithCreatedNotify())
 	for ctx.Err() == nil {
@@ -84,18 +84,18 @@ func (s Signal) Set() {
 // Deletion sets deleted when key, which existed at the given revision, is deleted. It sets gap when
 // the watch may have missed that. It watches in the background until ctx ends or stop is called.
 func (w *Watcher) Deletion(ctx context.Context, key string, revision int64, deleted, gap Signal) (stop func()) {
-	return w.DeletionWithLooks(ctx, key, revision, deleted, gap, nil)
+	return w.DeletionWithInspections(ctx, key, revision, deleted, gap, nil)
 }
 
-// DeletionWithLooks is like Deletion, and calls look about once a second until the watch exists. That can
-// take long, because the client library creates one watch per round trip. Look may be nil.
-func (w *Watcher) DeletionWithLooks(
-	ctx context.Context, key string, revision int64, deleted, gap Signal, look func(context.Context),
+// DeletionWithInspections is like Deletion, and calls inspect about once a second until the watch exists. That can
+// take long, because the client library creates one watch per round trip. Inspect may be nil.
+func (w *Watcher) DeletionWithInspections(
+	ctx context.Context, key string, revision int64, deleted, gap Signal, inspect func(context.Context),
 ) (stop func()) {
 	ctx, cancel := context.WithCancel(ctx)
-	unwatched, stopLooking := context.WithCancel(ctx)
+	unwatched, stopInspecting := context.WithCancel(ctx)
 	handle := func(resp clientv3.WatchResponse) error { //nolint:unparam // it is a Handler
-		stopLooking()
+		stopInspecting()
 		if resp.Created && resp.Header.Revision > revision {
 			gap.Set()
 		}
@@ -108,10 +108,10 @@ func (w *Watcher) DeletionWithLooks(
 		return nil
 	}
 	var running sync.WaitGroup
-	if look != nil {
+	if inspect != nil {
 		running.Go(func() {
-			for pace.Sleep(unwatched, lookInterval) {
-				look(unwatched)
+			for pace.Sleep(unwatched, inspectionInterval) {
+				inspect(unwatched)
 			}
 		})
 	}

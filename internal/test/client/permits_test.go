@@ -381,7 +381,7 @@ func TestNoWaitIgnoresAnEarlierScan(t *testing.T) {
 	}
 }
 
-func TestPermitWaitLooksBeforeItEnds(t *testing.T) {
+func TestPermitWaitPollsBeforeItEnds(t *testing.T) {
 	const rtt = 2 * time.Millisecond
 	for name, wrap := range map[string]func(*spy) locker.Locker{
 		"no inspector": func(s *spy) locker.Locker { return s },
@@ -404,7 +404,7 @@ func TestPermitWaitLooksBeforeItEnds(t *testing.T) {
 	}
 }
 
-func TestWaitsThatEndTogetherShareTheirLastLook(t *testing.T) {
+func TestWaitsThatEndTogetherShareTheirLastPoll(t *testing.T) {
 	bubble(t, func(t *testing.T) {
 		s, _, _ := fullSemaphore(t, 64)
 		c := newClient(t, batchInspectable{inspectable{s}}, locker.WithPermits(64))

@@ -73,16 +73,16 @@ func countHeld(t *testing.T, c *locker.Client, n int, apart time.Duration, opts 
 func TestQueuedWaitsMatchErrHeld(t *testing.T) {
 	const ms = time.Millisecond
 	for name, test := range map[string]struct {
-		calls, maxLooks    int
-		apart, delay, wait time.Duration
-		behindStandby      bool
+		calls, maxInspections int
+		apart, delay, wait    time.Duration
+		behindStandby         bool
 	}{
 		"alone":            {calls: 1, delay: ms, wait: 3000 * ms},
-		"at-once":          {calls: 200, delay: ms, wait: 3000 * ms, maxLooks: 1},
-		"brief":            {calls: 20, delay: ms, wait: 20 * ms, maxLooks: 1},
-		"slow-server":      {calls: 20, delay: 1800 * ms, wait: 5000 * ms, maxLooks: 1},
-		"steady":           {calls: 400, apart: 50 * ms, delay: 80 * ms, wait: 3000 * ms, maxLooks: 20},
-		"behind-a-standby": {calls: 20, delay: ms, wait: time.Minute, maxLooks: 1, behindStandby: true},
+		"at-once":          {calls: 200, delay: ms, wait: 3000 * ms, maxInspections: 1},
+		"brief":            {calls: 20, delay: ms, wait: 20 * ms, maxInspections: 1},
+		"slow-server":      {calls: 20, delay: 1800 * ms, wait: 5000 * ms, maxInspections: 1},
+		"steady":           {calls: 400, apart: 50 * ms, delay: 80 * ms, wait: 3000 * ms, maxInspections: 20},
+		"behind-a-standby": {calls: 20, delay: ms, wait: time.Minute, maxInspections: 1, behindStandby: true},
 	} {
 		t.Run(name, func(t *testing.T) {
 			bubble(t, func(t *testing.T) {
@@ -93,8 +93,8 @@ func TestQueuedWaitsMatchErrHeld(t *testing.T) {
 					synctest.Wait()
 				}
 				equal(t, "calls that match ErrHeld", countHeld(t, c, test.calls, test.apart, locker.WithWait(test.wait)), test.calls)
-				if looks := len(r.seen("inspect")); looks > test.maxLooks {
-					t.Errorf("the key was inspected %d times, want at most %d", looks, test.maxLooks)
+				if inspections := len(r.seen("inspect")); inspections > test.maxInspections {
+					t.Errorf("the key was inspected %d times, want at most %d", inspections, test.maxInspections)
 				}
 			})
 		})
@@ -140,19 +140,19 @@ func waitTwiceForEach(t *testing.T, c, holder *locker.Client, n int, wait time.D
 	calls.Wait()
 }
 
-func TestManyKeysShareALook(t *testing.T) {
+func TestManyKeysShareAnInspection(t *testing.T) {
 	for name, test := range map[string]struct {
-		keys, looks int
-		delay, wait time.Duration
+		keys, inspections int
+		delay, wait       time.Duration
 	}{
-		"many":  {keys: 500, looks: 8, delay: 80 * time.Millisecond, wait: 5 * time.Second},
-		"brief": {keys: 50, looks: 1, delay: time.Millisecond, wait: 50 * time.Millisecond},
+		"many":  {keys: 500, inspections: 8, delay: 80 * time.Millisecond, wait: 5 * time.Second},
+		"brief": {keys: 50, inspections: 1, delay: time.Millisecond, wait: 50 * time.Millisecond},
 	} {
 		t.Run(name, func(t *testing.T) {
 			bubble(t, func(t *testing.T) {
 				r, c := newRemote(t, test.delay)
 				waitTwiceForEach(t, c, newClient(t, r.store.Locker()), test.keys, test.wait)
-				equal(t, "inspections", len(r.seen("inspect")), test.looks)
+				equal(t, "inspections", len(r.seen("inspect")), test.inspections)
 			})
 		})
 	}
@@ -166,7 +166,7 @@ type keyByKey struct {
 
 func (k keyByKey) InspectsFor(i locker.Inspector) bool { return i == k }
 
-func TestManyKeysGetALookWithoutBatches(t *testing.T) {
+func TestManyKeysGetAnInspectionWithoutBatches(t *testing.T) {
 	bubble(t, func(t *testing.T) {
 		r, _ := newRemote(t, 2*time.Millisecond)
 		waitTwiceForEach(t, newClient(t, keyByKey{r, r}), newClient(t, r.store.Locker()), 500, time.Second)
@@ -181,7 +181,7 @@ func (f failingInspector) Inspect(ctx context.Context, key string) (locker.Holdi
 	return locker.Holding{}, locker.ErrUnavailable
 }
 
-func TestFailingLooksArePaced(t *testing.T) {
+func TestFailingInspectionsArePaced(t *testing.T) {
 	bubble(t, func(t *testing.T) {
 		r, _ := newRemote(t, time.Millisecond)
 		c := newClient(t, keyByKey{r, failingInspector{r}})

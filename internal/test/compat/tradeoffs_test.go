@@ -115,7 +115,7 @@ var tradeoffs = []tradeoff{
 	},
 	{
 		release3, `^permits/.*/free=0/.*wait=`, requests,
-		"a wait looks once more before it ends; 6cd1220 refused a key that had been free since its last poll",
+		"a wait polls once more before it ends; 6cd1220 refused a key that had been free since its last poll",
 	},
 	{
 		release3, `^alone/(polling|wrapped)/.*no-heartbeat`, requests,

@@ -18,12 +18,12 @@ import (
 )
 
 // Behind readers, a writer's rounds are all one attempt, which can outlast an outage by hours.
-func TestAnsweredRoundSupersedesAFailedLook(t *testing.T) {
+func TestAnsweredRoundSupersedesAFailedTry(t *testing.T) {
 	servertest.Long(t)
 	t.Parallel()
 	server := start(t)
 	var attempts, rounds atomic.Int32
-	resetInLook := func(_ *tapped, p []byte) ([]byte, error) {
+	resetInTry := func(_ *tapped, p []byte) ([]byte, error) {
 		if bytes.Contains(p, []byte("EXECUTE locker_wait")) {
 			rounds.Add(1)
 		} else if bytes.Contains(p, []byte("EXECUTE locker_acquire")) && attempts.Add(1) == 3 { // after "own" and the first try
@@ -36,12 +36,12 @@ func TestAnsweredRoundSupersedesAFailedLook(t *testing.T) {
 	dial := func(ctx context.Context, network, addr string) (net.Conn, error) {
 		if attempts.Load() == 2 { // the waiter's session
 			<-down.Done()
-		} else if attempts.Load() > 2 && down.Err() == nil { // the second look
+		} else if attempts.Load() > 2 && down.Err() == nil { // the second try
 			recovered()
 			return nil, &net.OpError{Op: "dial", Err: syscall.EHOSTUNREACH}
 		}
 		conn, err := new(net.Dialer).DialContext(ctx, network, addr)
-		return &tapped{Conn: conn, onWrite: resetInLook}, err
+		return &tapped{Conn: conn, onWrite: resetInTry}, err
 	}
 	waiter := openConfig(t, server.URL+"&connect_timeout=30&listen=never", locker.Config{Dial: dial})
 	acquire(t, open(t, server.URL), reading(try("k")))
@@ -54,15 +54,15 @@ func TestAnsweredRoundSupersedesAFailedLook(t *testing.T) {
 	wantOnlyHeld(t, servertest.Receive(t, answered).err)
 }
 
-// One wait's look is given up while the other wait is behind it. That one's own look never gets a session.
-func TestLookThatIsGivenUpExplainsTheNextWait(t *testing.T) {
+// One wait's try is given up while the other wait is behind it. That one's own try never gets a session.
+func TestTryThatIsGivenUpExplainsTheNextWait(t *testing.T) {
 	servertest.Long(t)
 	t.Parallel()
-	const stall = 2 * time.Second // longer than the pause between looks, but shorter than pool.StallTimeout
+	const stall = 2 * time.Second // longer than the pause between tries, but shorter than pool.StallTimeout
 	server := start(t)
 	var loginsHang, silent atomic.Bool
 	givenUp := make(chan struct{}, 1)
-	stallInLook := func(_ *tapped, p []byte) ([]byte, error) {
+	stallInTry := func(_ *tapped, p []byte) ([]byte, error) {
 		if bytes.Contains(p, []byte("EXECUTE locker_acquire")) && silent.Swap(false) {
 			time.Sleep(stall)
 			givenUp <- struct{}{}
@@ -76,7 +76,7 @@ func TestLookThatIsGivenUpExplainsTheNextWait(t *testing.T) {
 			return nil, ctx.Err()
 		}
 		conn, err := new(net.Dialer).DialContext(ctx, network, addr)
-		return &tapped{Conn: conn, onWrite: stallInLook}, err
+		return &tapped{Conn: conn, onWrite: stallInTry}, err
 	}
 	holder := open(t, server.URL)
 	waiter := openConfig(t, server.URL+"&connect_timeout=30&listen=never", locker.Config{Dial: dial})
@@ -124,7 +124,7 @@ func TestFullServerDoesNotExplainAWait(t *testing.T) {
 	wantOnlyHeld(t, servertest.Receive(t, answered).err)
 }
 
-// The server answers the request's looks all along, so other calls must keep their patience.
+// The server answers the request's tries all along, so other calls must keep their patience.
 func TestTimeInTheQueueIsNoOutage(t *testing.T) {
 	servertest.Long(t)
 	t.Parallel()

@@ -14,43 +14,43 @@ import (
 	"github.com/locker/locker/pgbackend/internal/wire"
 )
 
-// With thousands of waiters, a connection dies while most looks are queued for a place.
-func TestLookThatQueuedForAPlaceAwaitsTheLatest(t *testing.T) {
+// With thousands of waiters, a connection dies while most tries are queued for a place.
+func TestTryThatQueuedForAPlaceAwaitsTheLatest(t *testing.T) {
 	faketime.Test(t, func(t *testing.T) {
-		b := &Backend{looks: newLookPlaces()} // it has no room for locks, so a look ends where it would send
+		b := &Backend{tries: newTryPlaces()} // it has no room for locks, so a try ends where it would send
 		ctx := t.Context()
-		for range maxLooks {
-			b.looks.untimed <- struct{}{}
+		for range maxTries {
+			b.tries.untimed <- struct{}{}
 		}
 		result := make(chan error)
-		go func() { result <- b.look(ctx, ctx, &request{}) }()
+		go func() { result <- b.tryMeanwhile(ctx, ctx, &request{}) }()
 		synctest.Wait()
 
-		b.latestLook = newLookResult()
+		b.latestTry = newTryResult()
 		began := time.Now()
-		<-b.looks.untimed
+		<-b.tries.untimed
 		err := <-result
-		if took := time.Since(began); !errors.Is(err, locker.ErrHeld) || took != pool.StallTimeout {
-			t.Errorf("got %v after %v, want ErrHeld after %v", err, took, pool.StallTimeout)
+		if took := time.Since(began); !errors.Is(err, errKeepWaiting) || took != pool.StallTimeout {
+			t.Errorf("got %v after %v, want errKeepWaiting after %v", err, took, pool.StallTimeout)
 		}
 	})
 }
 
-// The unanswered look may be on the only dead connection. Without a look of its own, the request would not find out.
-func TestRequestWithoutRoomToLookKeepsItsCause(t *testing.T) {
+// The unanswered try may be on the only dead connection. Without a try of its own, the request would not find out.
+func TestRequestWithoutRoomToTryKeepsItsCause(t *testing.T) {
 	faketime.Test(t, func(t *testing.T) {
-		b := &Backend{looks: newLookPlaces(), latestLook: newLookResult()}
+		b := &Backend{tries: newTryPlaces(), latestTry: newTryResult()}
 		r := &request{err: locker.ErrHeld}
-		if err := b.look(t.Context(), t.Context(), r); !errors.Is(err, locker.ErrHeld) || !errors.Is(r.err, locker.ErrHeld) {
-			t.Errorf("got %v with the cause %v, want ErrHeld for both", err, r.err)
+		if err := b.tryMeanwhile(t.Context(), t.Context(), r); !errors.Is(err, errKeepWaiting) || !errors.Is(r.err, locker.ErrHeld) {
+			t.Errorf("got %v with the cause %v, want errKeepWaiting and ErrHeld", err, r.err)
 		}
 	})
 }
 
-func TestWhichLatestLookShowsSilence(t *testing.T) {
+func TestWhichLatestTryShowsSilence(t *testing.T) {
 	const (
 		earlier   = time.Second
-		nextLook  = 2 * time.Second
+		nextTry   = 2 * time.Second
 		meanwhile = 3 * time.Second
 		tooLate   = meanwhile + pool.StallTimeout
 	)
@@ -78,11 +78,11 @@ func TestWhichLatestLookShowsSilence(t *testing.T) {
 				}
 				ctx, cancel := context.WithTimeout(t.Context(), timeout)
 				defer cancel()
-				b := &Backend{latestLook: newLookResult()}
-				defer time.AfterFunc(test.ends, func() { b.latestLook.finish(ctx, test.err) }).Stop()
+				b := &Backend{latestTry: newTryResult()}
+				defer time.AfterFunc(test.ends, func() { b.latestTry.finish(ctx, test.err) }).Stop()
 
-				time.Sleep(nextLook)
-				if got := b.awaitLatestLook(t.Context()); got != test.want {
+				time.Sleep(nextTry)
+				if got := b.awaitLatestTry(t.Context()); got != test.want {
 					t.Errorf("got %v, want %v", got, test.want)
 				}
 			})

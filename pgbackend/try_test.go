@@ -19,7 +19,7 @@ import (
 )
 
 // One session would take 20 s to serve each of the standbys once.
-func TestWaiterWithoutASessionLooks(t *testing.T) {
+func TestWaiterWithoutASessionTries(t *testing.T) {
 	servertest.Long(t)
 	t.Parallel()
 	const standbys = 1000
@@ -40,15 +40,15 @@ func TestWaiterWithoutASessionLooks(t *testing.T) {
 	held := acquire(t, holder, try("k"))
 	ctx, cancel := context.WithTimeout(t.Context(), time.Hour)
 	defer cancel()
-	defer time.AfterFunc(8*time.Second, cancel).Stop() // unlike a deadline, this brings no last look
+	defer time.AfterFunc(8*time.Second, cancel).Stop() // unlike a deadline, this brings no last try
 	answered := wait(ctx, waiter, request("k"))
 	time.Sleep(500 * time.Millisecond)
 	release(t, holder, held)
 	granted(t, answered)
 }
 
-// A look cannot take a key from readers that overlap, so the writer must still reach the server's queue.
-func TestLookingWaiterKeepsItsPlace(t *testing.T) {
+// A try cannot take a key from readers that overlap, so the writer must still reach the server's queue.
+func TestTryingWaiterKeepsItsPlace(t *testing.T) {
 	servertest.Long(t)
 	t.Parallel()
 	const standbys = 150 // one session serves them in about 3 s
@@ -80,7 +80,7 @@ func TestLookingWaiterKeepsItsPlace(t *testing.T) {
 }
 
 // Only the waiters whose turn for a session comes during an outage may fail.
-func TestFailedLookDoesNotEndTheWait(t *testing.T) {
+func TestFailedTryDoesNotEndTheWait(t *testing.T) {
 	servertest.Long(t)
 	t.Parallel()
 	const standbys = 200
@@ -108,7 +108,7 @@ func TestFailedLookDoesNotEndTheWait(t *testing.T) {
 	servertest.Eventually(t, "the standbys wait", func() bool { return attempts.Load() > 2*standbys })
 
 	down.Store(true)
-	time.Sleep(2 * time.Second) // each looks once, and about 20 get their turn
+	time.Sleep(2 * time.Second) // each tries once, and about 20 get their turn
 	down.Store(false)
 	for _, lease := range held {
 		release(t, holder, lease)
@@ -124,7 +124,7 @@ func TestFailedLookDoesNotEndTheWait(t *testing.T) {
 	}
 }
 
-// The pause outlasts both a call's patience with silence and its wait for a look to be undone.
+// The pause outlasts both a call's patience with silence and its wait for a try to be undone.
 func TestQueuedWaitsOutlastALongPause(t *testing.T) {
 	servertest.Long(t)
 	t.Parallel()
@@ -169,8 +169,8 @@ func TestQueuedWaitsOutlastALongPause(t *testing.T) {
 	}
 }
 
-// The wait's turn for a session never comes, so only its looks meet the outage.
-func TestUnansweredLookExplainsATimeout(t *testing.T) {
+// The wait's turn for a session never comes, so only its tries meet the outage.
+func TestUnansweredTryExplainsATimeout(t *testing.T) {
 	servertest.Long(t)
 	t.Parallel()
 	const standbys = 20
@@ -197,8 +197,8 @@ func TestUnansweredLookExplainsATimeout(t *testing.T) {
 	}
 }
 
-// The waits are canceled before their turn, and without a deadline they have no last look.
-func TestLatestLookExplainsAWait(t *testing.T) {
+// The waits are canceled before their turn, and without a deadline they have no last try.
+func TestLatestTryExplainsAWait(t *testing.T) {
 	servertest.Long(t)
 	t.Parallel()
 	const standbys = 300
@@ -227,21 +227,21 @@ func TestLatestLookExplainsAWait(t *testing.T) {
 	}
 	endFirst, endSecond := begin("first"), begin("second")
 
-	const twoLooks = 4 * time.Second // with a margin
+	const twoTries = 4 * time.Second // with a margin
 	down.Store(true)
-	time.Sleep(twoLooks)
+	time.Sleep(twoTries)
 	if err := endFirst(); !errors.Is(err, syscall.ECONNRESET) || errors.Is(err, locker.ErrHeld) {
 		t.Errorf("during the outage: got %v, want its cause and not ErrHeld", err)
 	}
 	down.Store(false)
-	time.Sleep(twoLooks)
+	time.Sleep(twoTries)
 	if err := endSecond(); !errors.Is(err, locker.ErrHeld) {
 		t.Errorf("after the outage: got %v, want ErrHeld", err)
 	}
 }
 
-// Each look on a dead connection holds up its request until the session has ended.
-func TestLooksDoNotPileUpOnADeadConnection(t *testing.T) {
+// Each try on a dead connection holds up its request until the session has ended.
+func TestTriesDoNotPileUpOnADeadConnection(t *testing.T) {
 	servertest.Long(t)
 	t.Parallel()
 	const standbys = 100
@@ -251,8 +251,8 @@ func TestLooksDoNotPileUpOnADeadConnection(t *testing.T) {
 	holder, waiter := open(t, server.URL), openDying(t, server.URL+"&waiters=1", func(d *dying, text string) {
 		n := int32(strings.Count(text, "EXECUTE locker_acquire"))
 		attempts.Add(n)
-		isLook := n > 0 && !strings.Contains(text, "EXECUTE locker_wait")
-		if isLook && killNext.Swap(false) {
+		isTry := n > 0 && !strings.Contains(text, "EXECUTE locker_wait")
+		if isTry && killNext.Swap(false) {
 			d.dead.Store(true)
 		}
 		if d.dead.Load() {
@@ -260,34 +260,34 @@ func TestLooksDoNotPileUpOnADeadConnection(t *testing.T) {
 		}
 	})
 	standBy(t, waiter, holder, standbys)
-	servertest.Eventually(t, "the looks have spread out", func() bool { return attempts.Load() > 4*standbys })
+	servertest.Eventually(t, "the tries have spread out", func() bool { return attempts.Load() > 4*standbys })
 
 	killNext.Store(true)
 	time.Sleep(5 * time.Second)
 	if n := swallowed.Load(); n == 0 || n > standbys/3 {
-		t.Errorf("the dead connection got %d looks, want only the first few", n)
+		t.Errorf("the dead connection got %d tries, want only the first few", n)
 	}
 }
 
-func TestUnansweredLookHidesNoFailureToConnect(t *testing.T) {
+func TestUnansweredTryHidesNoFailureToConnect(t *testing.T) {
 	servertest.Long(t)
 	t.Parallel()
 	server := start(t)
 	var attempts atomic.Int32
-	looking := make(chan struct{})
-	dieInLook := func(d *dying, text string) {
+	trying := make(chan struct{})
+	dieInTry := func(d *dying, text string) {
 		if strings.Contains(text, "EXECUTE locker_acquire") && attempts.Add(1) == 3 { // after "own" and the first try
 			d.dead.Store(true)
-			close(looking)
+			close(trying)
 		}
 	}
 	dial := func(ctx context.Context, network, addr string) (net.Conn, error) {
 		if attempts.Load() < 2 {
 			conn, err := new(net.Dialer).DialContext(ctx, network, addr)
-			return &dying{Conn: conn, onWrite: dieInLook, closed: make(chan struct{})}, err
+			return &dying{Conn: conn, onWrite: dieInTry, closed: make(chan struct{})}, err
 		}
 		select {
-		case <-looking:
+		case <-trying:
 		case <-ctx.Done():
 		}
 		return nil, &net.OpError{Op: "dial", Err: syscall.EHOSTUNREACH}

@@ -14,61 +14,68 @@ import (
 // A bystander makes requests for a key that someone else holds.
 type bystander struct {
 	locker.Locker
-	t     *trial
-	key   string
-	stale locker.Lease // its own earlier lease on the key, which has expired
+	t      *trial
+	key    string
+	stale  locker.Lease // its own earlier lease on the key, which has expired
+	waiter *inLine      // nil unless it has waited
 }
 
 // An intrusion is what a bystander does.
 type intrusion struct {
-	name string
-	do   func(b bystander)
+	name  string
+	stale bool // it needs a stale lease
+	do    func(b *bystander)
 }
 
 // intrusions apply to a writer's key and to a reader's.
 var intrusions = []intrusion{
-	{"a refused try", func(b bystander) { b.t.mustBeHeld(b.Locker, b.key) }},
-	{"a wait that begins", func(b bystander) { b.wait() }},
-	{"a wait that gives up", func(b bystander) { b.t.giveUp(b.wait()) }},
-	{"a waiter that dies", func(b bystander) { b.wait().net.Cut() }},
-	{"a stale release", func(b bystander) { _ = b.Release(b.t.ctx, b.stale) }},
-	{"a stale renewal", func(b bystander) {
+	{name: "a refused try", do: func(b *bystander) { b.t.mustBeHeld(b.Locker, b.key) }},
+	{name: "a wait that begins", do: func(b *bystander) { b.wait() }},
+	{name: "a wait that gives up", do: func(b *bystander) { b.t.giveUp(b.wait()) }},
+	{name: "a waiter that dies", do: func(b *bystander) { b.wait().net.Cut() }},
+	{name: "a stale release", stale: true, do: func(b *bystander) { _ = b.Release(b.t.ctx, b.stale) }},
+	{name: "a stale renewal", stale: true, do: func(b *bystander) {
 		for _, r := range renewers(b.Locker) {
 			_, _ = r.Extend(b.t.ctx, b.stale)
 		}
 	}},
-	{"an inspection", func(b bystander) { b.t.inspect(b.Locker, b.key) }},
+	{name: "an inspection", do: func(b *bystander) { b.t.inspect(b.Locker, b.key) }},
 }
 
 // intrusionsOnWriter are those of readers on a writer's key.
 var intrusionsOnWriter = []intrusion{
-	{"a refused reader", func(b bystander) { b.t.refusesReaders(b.Locker, b.key, "a writer holds it") }},
-	{"a waiting reader that dies", func(b bystander) { b.wait(asReader).net.Cut() }},
+	{name: "a refused reader", do: func(b *bystander) { b.t.refusesReaders(b.Locker, b.key, "a writer holds it") }},
+	{name: "a waiting reader that dies", do: func(b *bystander) { b.wait(asReader).net.Cut() }},
 }
 
 // intrusionsOnReader are those of readers on a reader's key.
 var intrusionsOnReader = []intrusion{
-	{"a reader that comes", func(b bystander) { b.read() }},
-	{"a reader that leaves", func(b bystander) {
+	{name: "a reader that comes", do: func(b *bystander) { b.read() }},
+	{name: "a reader that leaves", do: func(b *bystander) {
 		b.read() // remains, with the shortest lease
 		b.t.leave(b.t.read(b.Locker, b.key))
 	}},
 }
 
 // wait queues a request of another Locker. It does not inspect the queue, which is a case of its own.
-func (b bystander) wait(change ...func(*locker.Request)) *inLine {
+func (b *bystander) wait(change ...func(*locker.Request)) *inLine {
 	l, net := b.t.open()
 	b.t.warm(l)
-	w := b.t.beginWait(l, net, b.key, change...)
+	b.waiter = b.t.beginWait(l, net, b.key, change...)
 	b.t.pass(b.t.soon())
-	return w
+	return b.waiter
 }
 
-func (b bystander) read() { b.t.read(b.Locker, b.key, ttl(b.t.TTL)) }
+func (b *bystander) read() { b.t.read(b.Locker, b.key, ttl(b.t.TTL)) }
+
+// bystanderTime extends the watchdog of a check with this step, whose wait can depend on Fallback.
+const bystanderTime = longTTL / 4
 
 // outlastsBystanders verifies that no intrusion shortens a writer's lease, or a reader's if shared is set.
 // All cases wait at the same time, each on its own key.
-func (t *trial) outlastsBystanders(holder, other locker.Locker, shared bool) {
+//
+// It closes its Lockers, so that they leave the rest of the check all of Harness.MaxConns.
+func (t *trial) outlastsBystanders(shared bool) {
 	cases := intrusions
 	if shared {
 		cases = slices.Concat(cases, intrusionsOnReader)
@@ -76,16 +83,28 @@ func (t *trial) outlastsBystanders(holder, other locker.Locker, shared bool) {
 		cases = slices.Concat(cases, intrusionsOnWriter)
 	}
 	mode := func(req *locker.Request) { req.Shared = shared }
+	holder, _ := t.open()
+	other, _ := t.open()
 	t.parallel(len(cases), func(i int) {
-		b := bystander{Locker: other, t: t, key: t.key(cases[i].name)}
-		b.stale = t.acquire(other, b.key, mode)
-		t.pass(time.Until(t.freeAt(b.stale)))
+		c := cases[i]
+		b := &bystander{Locker: other, t: t, key: t.key(c.name)}
+		// A waiter's place lasts for its TTL or for Fallback, and a backend may add a margin.
+		quiet := 2 * max(t.freed(), t.caps.Fallback+t.slack)
+		if c.stale {
+			b.stale = t.acquire(other, b.key, mode)
+			t.pass(time.Until(t.freeAt(b.stale)))
+			quiet = t.freed()
+		}
 		lease, _ := t.freeWithin(holder, b.key, time.Now(), t.soon(), mode, ttl(t.long))
-		cases[i].do(b)
-		// A waiter's place lasts for its TTL or for Fallback. Any probe before then could repair the expiry.
-		t.pass(min(max(t.freed(), t.caps.Fallback+t.slack), t.long/4))
-		t.stillHas(holder, other, lease, cases[i].name)
+		c.do(b)
+		t.pass(min(quiet, t.long/4)) // without a probe, which could repair the expiry
+		t.stillHas(holder, other, lease, c.name)
+		if b.waiter != nil {
+			b.waiter.net.Heal()
+			_ = b.waiter.Close() // other checks verify the result
+		}
 	})
+	_, _ = holder.Close(), other.Close()
 }
 
 // stillHas verifies that the server knows a lease after an event, and releases it. A refusal is no proof,

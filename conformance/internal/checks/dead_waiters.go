@@ -20,8 +20,9 @@ var deadWaiterChecks = []check{
 		name: "dead-waiter",
 		clause: "A dead waiter delays the next by at most Capabilities.Fallback or one TTL. Neither it nor " +
 			"any other request shortens the holder's lease.",
-		long: true,
-		run:  deadWaiter,
+		long:      true,
+		extraTime: bystanderTime,
+		run:       deadWaiter,
 	},
 	{
 		name: "dead-waiters",
@@ -103,9 +104,10 @@ func waiterLosesSession(t *trial) {
 }
 
 func deadWaiter(t *trial) {
-	holders, observers := t.lockers(2), t.lockers(2)
+	t.outlastsBystanders(false)
 	t.parallel(2, func(i int) {
-		a, observer := holders[i], observers[i]
+		a, _ := t.open()
+		observer, _ := t.open()
 		key := t.key(strconv.Itoa(i))
 		held := t.acquire(a, key, ttl(t.allowed(10*t.TTL)))
 		dead := t.lineUp(1, observer, key, withFirstTTL(i))
@@ -114,7 +116,6 @@ func deadWaiter(t *trial) {
 		t.release(a, held)
 		receive(t, alive.granted, max(t.caps.Fallback+t.slack, t.freed()), "the grant of a waiter behind a dead one")
 	})
-	t.outlastsBystanders(holders[0], observers[0], false)
 }
 
 func deadWaiters(t *trial) {

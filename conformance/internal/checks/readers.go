@@ -26,9 +26,10 @@ var readerChecks = []check{{
 	name: "readers-expiry",
 	clause: "Each reader holds the key for its own TTL. Other requests neither shorten its lease nor " +
 		"keep it alive. An expired lease leaves nothing behind for a successor of the other kind.",
-	needs: needShared,
-	long:  true,
-	run:   readersExpiry,
+	needs:     needShared,
+	long:      true,
+	extraTime: bystanderTime,
+	run:       readersExpiry,
 }, {
 	name:   "readers-partition",
 	clause: "A waiting writer gets the key of a partitioned reader after Start + TTL, and not before.",
@@ -122,13 +123,8 @@ func readersRelease(t *trial) {
 }
 
 func readersExpiry(t *trial) {
-	t.scenarios(readerAmongBystanders, longReaderStays, longReaderLeaves, deadReader, renewedReaders,
-		readerAfterWriter, readerBehindWriter, writerAfterReaders)
-}
-
-func readerAmongBystanders(t *trial, _ string) {
-	clients := t.lockers(2)
-	t.outlastsBystanders(clients[0], clients[1], true)
+	t.outlastsBystanders(true)
+	t.scenarios(longReaderStays, longReaderLeaves, deadReader, renewedReaders, readerAfterWriter, readerBehindWriter, writerAfterReaders)
 }
 
 // longReaderStays lets short readers come and expire around a long one.

@@ -179,6 +179,23 @@ func (c *Client) DoAttached(ctx context.Context, t Ticket, work func(ctx context
 	return c.do(ctx, t.Key(), work, opts, func(s *settings) (*Lock, error) { return c.attach(ctx, OpDo, t, s) })
 }
 
+// WithKeepTicket lets [Client.DoAttached] be retried with the same ticket. If the work returns an error
+// or panics while the lock is valid, the lock is not released. It is detached again for d, under the
+// label that it had before, and waits for another call with this option. Other methods ignore it.
+//
+// Detaching retries an outage for 15 seconds, or as long as [WithWait] allows, but not beyond the
+// lock's deadline. If it fails, that is logged, and the ticket may be gone. The backend must be an
+// [Inspector] that reports IDs.
+func WithKeepTicket(d time.Duration) DoOption {
+	return doOption(func(s *settings) error {
+		if d < MinTTL || d > MaxTTL {
+			return fmt.Errorf("WithKeepTicket(%v): the limit is %v to %v", d, MinTTL, MaxTTL)
+		}
+		s.keepTicket = d
+		return nil
+	})
+}
+
 func (c *Client) attach(ctx context.Context, op Operation, t Ticket, s *settings) (*Lock, error) {
 	fields, err := ticket.Parse(string(t))
 	if err == nil {
@@ -314,23 +331,6 @@ func (u *unsettled) put(t ticket.Fields, id ticket.ID, ttl time.Duration) {
 		u.sweepAt = 2 * (len(u.byTicket) + 1)
 	}
 	u.byTicket[t] = unsettledRequest{id, now.Add(ttl)}
-}
-
-// WithKeepTicket lets [Client.DoAttached] be retried with the same ticket. If the work returns an error
-// or panics while the lock is valid, the lock is not released. It is detached again for d, under the
-// label that it had before, and waits for another call with this option. Other methods ignore it.
-//
-// Detaching retries an outage for 15 seconds, or as long as [WithWait] allows, but not beyond the
-// lock's deadline. If it fails, that is logged, and the ticket may be gone. The backend must be an
-// [Inspector] that reports IDs.
-func WithKeepTicket(d time.Duration) DoOption {
-	return doOption(func(s *settings) error {
-		if d < MinTTL || d > MaxTTL {
-			return fmt.Errorf("WithKeepTicket(%v): the limit is %v to %v", d, MinTTL, MaxTTL)
-		}
-		s.keepTicket = d
-		return nil
-	})
 }
 
 // findKept returns the ID and the label under which t's lock is detached now. A request ID is never

@@ -1,7 +1,7 @@
 package locker
 
-// This file has the optional interfaces of a Locker. From As on, it decides which of them a Client can
-// still use if the program has wrapped its backend; see docs/writing-a-backend.md#wrapping-a-backend.
+// This file has the optional interfaces of a Locker. As and the functions after it decide which of them
+// a Client can still use behind a wrapper; see docs/writing-a-backend.md#wrapping-a-backend.
 
 import (
 	"context"

@@ -10,6 +10,35 @@ import (
 	"github.com/locker/locker/internal/pace"
 )
 
+// The timing of a release. T is the release timeout, 5 s by default. S is the stall timeout: 15 s, or T
+// after WithReleaseTimeout.
+//
+//	                          retries errors  waits for a silent server          see
+//	Release, and that of Do   for T           until the lock's deadline,         release.go
+//	                                          but at least T and at most S
+//	withdrawal of an acquire  for T           for S, but after T not past Close  cleanup.go
+//	cleanup of an ended lock  for T           for T                              cleanup.go
+//
+// Time in a cleanup queue counts, unless the lease has expired. An attempt may take T/3. After two have
+// timed out, it may take 2/3 of the TTL, up to 10 s, if that is longer. The pauses between attempts grow
+// from T/500 to T/8.
+//
+// Without WithReleaseTimeout, a Do whose context has ended stops waiting for its release 1 s after that
+// began, and the release goes on in the background; see runOwnRelease.
+const (
+	// attemptsPerTimeout divides the release timeout, so that an attempt that hangs on a dead
+	// connection leaves time for two more.
+	attemptsPerTimeout = 3
+	// defaultStallTimeout outlasts any stall that a lock with the default TTL survives.
+	defaultStallTimeout = defaultTTL
+)
+
+// The pauses between a release's attempts, as divisors of the release timeout.
+const (
+	firstRetryDivisor = 500 // the first retry is prompt, because a stale connection is the usual cause
+	lastRetryDivisor  = 8   // later ones stay frequent enough to notice a recovery in time
+)
+
 // releaseResult passes the result of a Lock's first Release or Detach to later calls.
 type releaseResult struct {
 	released chan struct{} // made by beginRelease, and closed when answer is set
@@ -243,35 +272,6 @@ func (c *Client) repeatRelease(ctx context.Context, lease Lease, tries *attempts
 func isFinalResult(err error) bool {
 	return err == nil || errors.Is(err, ErrLost) || errors.Is(err, ErrClosed) || errors.Is(err, errors.ErrUnsupported)
 }
-
-// The timing of a release. T is the release timeout, 5 s by default. S is the stall timeout: 15 s, or T
-// after WithReleaseTimeout.
-//
-//	                          retries errors  waits for a silent server          see
-//	Release, and that of Do   for T           until the lock's deadline,         release.go
-//	                                          but at least T and at most S
-//	withdrawal of an acquire  for T           for S, but after T not past Close  cleanup.go
-//	cleanup of an ended lock  for T           for T                              cleanup.go
-//
-// Time in a cleanup queue counts, unless the lease has expired. An attempt may take T/3. After two have
-// timed out, it may take 2/3 of the TTL, up to 10 s, if that is longer. The pauses between attempts grow
-// from T/500 to T/8.
-//
-// Without WithReleaseTimeout, a Do whose context has ended stops waiting for its release 1 s after that
-// began, and the release goes on in the background; see runOwnRelease.
-const (
-	// attemptsPerTimeout divides the release timeout, so that an attempt that hangs on a dead
-	// connection leaves time for two more.
-	attemptsPerTimeout = 3
-	// defaultStallTimeout outlasts any stall that a lock with the default TTL survives.
-	defaultStallTimeout = defaultTTL
-)
-
-// The pauses between a release's attempts, as divisors of the release timeout.
-const (
-	firstRetryDivisor = 500 // the first retry is prompt, because a stale connection is the usual cause
-	lastRetryDivisor  = 8   // later ones stay frequent enough to notice a recovery in time
-)
 
 // attempts times the attempts of one release or transfer. It gives a server that is silent more time
 // than one that returns errors, because the first may only be slow or paused.

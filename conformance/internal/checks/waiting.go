@@ -147,7 +147,7 @@ func lostWakeup(t *trial) {
 }
 
 // vanishedHolder renews the lease once while the waiter waits. Otherwise the lease would end just as
-// a waiter looks again whose poll interval divides the TTL.
+// a waiter polls again whose poll interval divides the TTL.
 func vanishedHolder(t *trial) {
 	a, net := t.open()
 	b, waiterNet := t.open()

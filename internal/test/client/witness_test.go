@@ -42,7 +42,7 @@ func TestEveryRefusalHasAWitness(t *testing.T) {
 
 func TestWitnessSearchFindsPlantedBugs(t *testing.T) {
 	bugs := map[string]func(locker.Locker) locker.Locker{
-		"a wait that looks only once": func(l locker.Locker) locker.Locker { return looksOnce{l} },
+		"a wait that tries only once": func(l locker.Locker) locker.Locker { return triesOnce{l} },
 		"a remembered refusal":        func(l locker.Locker) locker.Locker { return &remembers{Locker: l} },
 	}
 	for name, plant := range bugs {
@@ -158,10 +158,10 @@ func (w tenant) Release(ctx context.Context, lease locker.Lease) error {
 	return w.Backend.Release(ctx, lease)
 }
 
-// looksOnce sits out a wait after its first look.
-type looksOnce struct{ locker.Locker }
+// triesOnce sits out a wait after its first try.
+type triesOnce struct{ locker.Locker }
 
-func (l looksOnce) Acquire(ctx context.Context, req locker.Request) (locker.Lease, error) {
+func (l triesOnce) Acquire(ctx context.Context, req locker.Request) (locker.Lease, error) {
 	waits := !req.NoWait
 	req.NoWait = true
 	lease, err := l.Locker.Acquire(ctx, req)

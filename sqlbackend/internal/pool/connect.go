@@ -58,7 +58,7 @@ func (p *Pool) pingTime() time.Duration {
 }
 
 // borrowOpen waits briefly for a connection that is in use, after the server has refused a new one. It
-// returns nil if none becomes idle. Callers look one at a time, because those that lose a race for an
+// returns nil if none becomes idle. Callers poll one at a time, because those that lose a race for an
 // idle connection would dial again.
 func (p *Pool) borrowOpen(ctx context.Context) *sql.Conn {
 	ctx, cancel := context.WithTimeout(ctx, pace.Silence)

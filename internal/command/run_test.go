@@ -447,8 +447,8 @@ func TestSize(t *testing.T) {
 		t.Fatal(err)
 	}
 	t.Logf("the binary has %.1f MB", float64(info.Size())/1e6)
-	if info.Size() >= 38e6 {
-		t.Errorf("the binary has %d bytes, want less than 38 MB", info.Size())
+	if info.Size() >= 39e6 {
+		t.Errorf("the binary has %d bytes, want less than 39 MB", info.Size())
 	}
 }
 

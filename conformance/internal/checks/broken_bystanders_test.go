@@ -133,7 +133,8 @@ func (l inspectionSetsExpiry) Inspect(ctx context.Context, key string) (locker.H
 	return locker.Holding{}, errors.ErrUnsupported
 }
 
-func refusedTry(req locker.Request, err error) bool    { return req.NoWait && !req.Shared && err != nil }
+func refusedTry(req locker.Request, err error) bool { return req.NoWait && !req.Shared && err != nil }
+
 func refusedReader(req locker.Request, err error) bool { return req.NoWait && req.Shared && err != nil }
 func grantedReader(req locker.Request, err error) bool { return req.Shared && err == nil }
 func failedWait(req locker.Request, err error) bool    { return !req.NoWait && err != nil }

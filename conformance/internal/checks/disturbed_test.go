@@ -154,7 +154,7 @@ func TestRemainingMayIncludeDeclaredExpiry(t *testing.T) {
 
 // A method that is added to the contract must join the operations, unless it changes no lease.
 func TestEveryOperationIsDisturbed(t *testing.T) {
-	listed := []string{"Inspect", "InspectTokens", "List", "Review"}
+	listed := []string{"Inspect", "InspectTokens", "List", "Review", "ClaimRecord", "ReadRecord", "WriteRecord", "WriteRecordTx", "DeleteRecord"}
 	for _, op := range leaseOps {
 		listed = append(listed, op.name)
 	}

@@ -7,6 +7,7 @@ import (
 	"errors"
 	"net"
 	"strings"
+	"sync"
 	"sync/atomic"
 	"time"
 
@@ -32,6 +33,7 @@ type connector struct {
 
 	lifetime context.Context
 	cancel   context.CancelFunc
+	open     sync.Map // set of the *trackedConns that are not closed yet
 
 	limitLockWait bool         // the URL does not set lock_timeout
 	probed        atomic.Bool  // a connection has shown what is at the other end
@@ -181,21 +183,30 @@ func (c *connector) dial(ctx context.Context, network, addr string) (net.Conn, e
 	if err != nil {
 		return nil, err
 	}
-	return &trackedConn{Conn: conn, untrack: context.AfterFunc(c.lifetime, func() { _ = conn.Close() })}, nil
+	tracked := &trackedConn{Conn: conn, open: &c.open}
+	c.open.Store(tracked, nil)
+	if c.lifetime.Err() != nil { // Close may have missed it
+		_ = tracked.Close()
+		return nil, net.ErrClosed
+	}
+	return tracked, nil
 }
 
-// Close is called by sql.DB.Close.
+// Close is called by sql.DB.Close. It closes the connections that pgx is still draining.
 func (c *connector) Close() error {
 	c.cancel()
+	for conn := range c.open.Range {
+		_ = conn.(*trackedConn).Close() // pgx may have closed it meanwhile
+	}
 	return nil
 }
 
 type trackedConn struct {
 	net.Conn
-	untrack func() bool
+	open *sync.Map
 }
 
 func (c *trackedConn) Close() error {
-	c.untrack()
+	defer c.open.Delete(c)
 	return c.Conn.Close()
 }

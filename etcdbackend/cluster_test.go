@@ -45,7 +45,11 @@ func TestEndpointsOfTwoClusters(t *testing.T) {
 	err := errOf(b.Acquire(t.Context(), try("new")))
 	wantUnavailable(t, err, "another etcd cluster")
 	wantIs(t, err, locker.ErrRefused)
-	must(t, b.Release(t.Context(), released))
+	// If a stall made the join go twice, Release also revokes the lease, and may reach the wrong cluster.
+	if err := b.Release(t.Context(), released); err != nil {
+		wantUnavailable(t, err, "another etcd cluster")
+	}
+	acquire(t, f.open(), try("released"))
 
 	must(t, foreign.Kill(t.Context()))
 	eventually(t, "locks are granted again", func() bool { return errOf(b.Acquire(t.Context(), try("new"))) == nil })

@@ -214,7 +214,7 @@ func TestPipelineErrors(t *testing.T) {
 		l := onClient(t, client)
 		var pipelined atomic.Bool
 		client.AddHook(hook(func(_ context.Context, cmds []redis.Cmder, next func() error) error {
-			if len(cmds) > 1 && cmds[0].Name() == "evalsha" {
+			if len(cmds) > 1 && cmds[1].Name() == "evalsha" { // the first may carry the script
 				pipelined.Store(true)
 			}
 			time.Sleep(10 * time.Millisecond) // other calls queue up

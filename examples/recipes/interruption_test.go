@@ -49,7 +49,7 @@ var (
 var manual = []recipe{
 	{
 		name:    "transaction",
-		printed: passage{page: "guide.md", after: "### Transactions", file: "guard.go"},
+		printed: passage{page: "guide.md", after: "## Transactions", file: "guard.go"},
 		steps:   guardedSteps,
 		program: payInTransaction(recipes.Update),
 		check:   (*scene).checkPayments,

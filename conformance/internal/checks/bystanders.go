@@ -88,12 +88,12 @@ func (t *trial) outlastsBystanders(shared bool) {
 	t.parallel(len(cases), func(i int) {
 		c := cases[i]
 		b := &bystander{Locker: other, t: t, key: t.key(c.name)}
-		// A waiter's place lasts for its TTL or for Fallback, and a backend may add a margin.
-		quiet := 2 * max(t.freed(), t.caps.Fallback+t.slack)
+		quiet := max(t.freed(), t.caps.Fallback+t.slack) // for which a short request can last
 		if c.stale {
 			b.stale = t.acquire(other, b.key, mode)
 			t.pass(time.Until(t.freeAt(b.stale)))
-			quiet = t.freed()
+		} else {
+			quiet *= 2 // a backend may add a margin to a waiter's place
 		}
 		lease, _ := t.freeWithin(holder, b.key, time.Now(), t.soon(), mode, ttl(t.long))
 		c.do(b)
@@ -101,10 +101,11 @@ func (t *trial) outlastsBystanders(shared bool) {
 		t.stillHas(holder, other, lease, c.name)
 		if b.waiter != nil {
 			b.waiter.net.Heal()
-			_ = b.waiter.Close() // other checks verify the result
+			t.close(b.waiter)
 		}
 	})
-	_, _ = holder.Close(), other.Close()
+	t.close(holder)
+	t.close(other)
 }
 
 // stillHas verifies that the server knows a lease after an event, and releases it. A refusal is no proof,

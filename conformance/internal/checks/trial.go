@@ -187,11 +187,7 @@ func (t *trial) openWith(open Opener) (locker.Locker, *Network) {
 	if err != nil {
 		t.Fatalf(Liveness, "open: %v", err)
 	}
-	t.cleanup(func() {
-		if err := l.Close(); err != nil {
-			t.commonErrorf(Hygiene, "Close failed", "%v", err)
-		}
-	})
+	t.cleanup(func() { t.close(l) })
 	client, tested := t.journal.newClient(), l
 	if t.batched {
 		tested = batchingLocker{Locker: l}
@@ -203,6 +199,12 @@ func (t *trial) openWith(open Opener) (locker.Locker, *Network) {
 		}
 	})
 	return &recorder{Locker: tested, journal: &t.journal, client: client}, net
+}
+
+func (t *trial) close(l locker.Locker) {
+	if err := l.Close(); err != nil {
+		t.commonErrorf(Hygiene, "Close failed", "%v", err)
+	}
 }
 
 // layers yields l and every Locker that it wraps.

@@ -45,10 +45,7 @@ func TestEndpointsOfTwoClusters(t *testing.T) {
 	err := errOf(b.Acquire(t.Context(), try("new")))
 	wantUnavailable(t, err, "another etcd cluster")
 	wantIs(t, err, locker.ErrRefused)
-	// If a stall made the join go twice, Release also revokes the lease, and may reach the wrong cluster.
-	if err := b.Release(t.Context(), released); err != nil {
-		wantUnavailable(t, err, "another etcd cluster")
-	}
+	must(t, b.Release(t.Context(), released))
 	acquire(t, f.open(), try("released"))
 
 	must(t, foreign.Kill(t.Context()))

@@ -48,7 +48,7 @@ func shared(t *testing.T) *fixture {
 
 // private returns a fixture on a new server with the given flags.
 func private(t *testing.T, flags ...string) *fixture {
-	opts := servertest.EtcdOptions{Args: append(flags, "--bcrypt-cost=4")}
+	opts := servertest.EtcdOptions{Args: append([]string{"--bcrypt-cost=4"}, flags...)}
 	return newFixture(t, servertest.Etcd(t, opts))
 }
 

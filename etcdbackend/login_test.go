@@ -28,7 +28,7 @@ func (f *fixture) dialAsWriter(opts ...grpc.DialOption) *etcdbackend.Backend {
 }
 
 // withPassword runs a test on a Backend from a URL, and on one on the application's client.
-func withPassword(t *testing.T, test func(*fixture, *etcdbackend.Backend)) {
+func withPassword(t *testing.T, test func(*fixture, *etcdbackend.Backend), serverFlags ...string) {
 	t.Parallel()
 	for name, backend := range map[string]func(*fixture) *etcdbackend.Backend{
 		"url":        func(f *fixture) *etcdbackend.Backend { return open(f.t, f.urlAs("writer")) },
@@ -36,7 +36,7 @@ func withPassword(t *testing.T, test func(*fixture, *etcdbackend.Backend)) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			f := private(t)
+			f := private(t, serverFlags...)
 			f.enableAuth()
 			test(f, backend(f))
 		})
@@ -49,7 +49,10 @@ func (f *fixture) revokeTokens() {
 
 func (f *fixture) logins() int { return servertest.EtcdLogins(f.t, f.server) }
 
+// Streams share a login if they are refused while it runs. So it must take its usual time here: at the other
+// tests' cost, several logins fit between the first refusal and the last.
 func TestStreamsShareALogin(t *testing.T) {
+	const usualCost = "--bcrypt-cost=10"
 	withPassword(t, func(f *fixture, b *etcdbackend.Backend) {
 		leases := slices.Repeat(acquireMany(f.t, b, 16), 4) // many streams, and one read
 		renew := func() (logins int) {
@@ -66,7 +69,7 @@ func TestStreamsShareALogin(t *testing.T) {
 		if n := renew(); n == 0 || n > 3 {
 			f.t.Errorf("a revoked token took %d logins, want 1 to 3", n)
 		}
-	})
+	}, usualCost)
 }
 
 func TestDeniedRenewalsLogInOnce(t *testing.T) {

@@ -32,7 +32,11 @@ func TestEndpointsOfTwoClusters(t *testing.T) {
 		}
 		return new(net.Dialer).DialContext(ctx, network, addr)
 	}})
+	// With one endpoint, a slow join gets no second copy. Its Release would need a revocation, which the
+	// other cluster makes fail.
+	b.SetEndpoints(f.server.Addr)
 	kept, released := acquire(t, b, try("kept")), acquire(t, b, try("released"))
+	b.SetEndpoints(f.server.Addr, foreign.Addr)
 	reachable.Store(true)
 	eventually(t, "a reply comes from the other cluster", func() bool {
 		must(t, errOf(b.Extend(t.Context(), kept)))

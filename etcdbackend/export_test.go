@@ -20,3 +20,6 @@ func (b *Backend) Relist(released locker.Lease) {
 	defer b.requests.mu.Unlock()
 	b.requests.live[released.ID] = released.State.(*request)
 }
+
+// SetEndpoints changes the endpoints of the Backend's client.
+func (b *Backend) SetEndpoints(endpoints ...string) { b.client.SetEndpoints(endpoints...) }

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+	"golang.org/x/sync/semaphore"
 
 	"github.com/locker/locker/internal/pace"
 )
@@ -27,27 +28,21 @@ const (
 	coolDown = 100 * time.Millisecond
 )
 
-// Lane bounds the requests of one kind that are in flight. Others wait in order of arrival.
+// Lane bounds the requests of one kind that are in flight. Others wait in order of arrival. A request
+// takes one place, unless its [Batcher] has a Weight.
 type Lane struct {
 	conn   *Conn
-	places chan struct{} // one element per request in flight
+	width  int64
+	places *semaphore.Weighted
 	hedges chan struct{} // one element per extra copy since the last prompt reply
 }
 
-func (c *Conn) newLane(width int) *Lane {
-	return &Lane{conn: c, places: make(chan struct{}, width), hedges: make(chan struct{}, hedgeBudget)}
+func (c *Conn) newLane(width int64) *Lane {
+	return &Lane{conn: c, width: width, places: semaphore.NewWeighted(width), hedges: make(chan struct{}, hedgeBudget)}
 }
 
-// Drain waits until no request is in flight or ctx ends. The lane admits no more requests.
-func (l *Lane) Drain(ctx context.Context) {
-	for range cap(l.places) {
-		select {
-		case l.places <- struct{}{}:
-		case <-ctx.Done():
-			return
-		}
-	}
-}
+// Drain waits until no request is in flight or ctx ends. It is for a lane that gets no more requests.
+func (l *Lane) Drain(ctx context.Context) { _ = l.places.Acquire(ctx, l.width) }
 
 // An Attempt sends one copy of a request. It may run concurrently with itself, and after the call
 // that started it has returned.
@@ -67,18 +62,20 @@ type Result[T any] struct {
 // Send returns when ctx ends, but does not cancel the request. The server would still work on it,
 // so it keeps its place until it is answered or [Timeout] has passed.
 func Send[T any](ctx context.Context, l *Lane, attempt Attempt[T]) Result[T] {
-	return send(ctx, l, func() Attempt[T] { return attempt })
+	return send(ctx, l, 1, func() (Attempt[T], int) { return attempt, 1 })
 }
 
-// send is Send for a request that is prepared only once it has a place.
-func send[T any](ctx context.Context, l *Lane, prepare func() Attempt[T]) Result[T] {
+// send is Send for a request that is prepared only once it has its places. Prepare returns how many of
+// them it needs at most.
+func send[T any](ctx context.Context, l *Lane, places int, prepare func() (Attempt[T], int)) Result[T] {
 	start := time.Now()
-	f := l.admit(ctx)
+	f := l.admit(ctx, int64(places))
 	if f == nil {
 		return Result[T]{Err: l.conn.unanswered(ctx, start)}
 	}
 	defer f.release()
-	attempt := prepare()
+	attempt, needed := prepare()
+	f.keepPlaces(int64(needed))
 	results := make(chan Result[T], maxCopies)
 	var sent, returned, refused int // copies
 	sendCopy := func() {
@@ -128,6 +125,7 @@ func send[T any](ctx context.Context, l *Lane, prepare func() Attempt[T]) Result
 // flight is a request that has a place.
 type flight struct {
 	lane       *Lane
+	places     int64
 	ctx        context.Context
 	cancel     context.CancelFunc
 	finish     func()
@@ -135,32 +133,38 @@ type flight struct {
 	responding atomic.Bool
 }
 
-// admit waits for a place, a connection and a token. It returns nil if ctx ends first.
-func (l *Lane) admit(ctx context.Context) *flight {
-	select {
-	case l.places <- struct{}{}:
-	case <-ctx.Done():
+// admit waits for places, a connection and a token. It returns nil if ctx ends first.
+func (l *Lane) admit(ctx context.Context, places int64) *flight {
+	if l.places.Acquire(ctx, places) != nil {
 		return nil
 	}
 	c := l.conn
 	if !c.awaitReady(ctx) {
-		<-l.places
+		l.places.Release(places)
 		return nil
 	}
 	detached, leave, err := c.gate.Enter(context.WithoutCancel(ctx))
 	if err != nil {
-		<-l.places
+		l.places.Release(places)
 		return nil
 	}
-	f := &flight{lane: l}
+	f := &flight{lane: l, places: places}
 	f.ctx, f.cancel = pace.WithTimeout(detached, Timeout)
 	f.finish = func() {
 		f.cancel()
-		<-l.places
+		f.keepPlaces(0)
 		leave()
 	}
 	f.users.Store(1)
 	return f
+}
+
+// keepPlaces frees all but n of the flight's places.
+func (f *flight) keepPlaces(n int64) {
+	if n < f.places {
+		f.lane.places.Release(f.places - n)
+		f.places = n
+	}
 }
 
 // worthHedge reports whether no member is replying, and another one could.

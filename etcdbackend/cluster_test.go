@@ -32,8 +32,8 @@ func TestEndpointsOfTwoClusters(t *testing.T) {
 		}
 		return new(net.Dialer).DialContext(ctx, network, addr)
 	}})
-	// With one endpoint, a slow join gets no second copy. Its Release would need a revocation, which the
-	// other cluster makes fail.
+	// With one endpoint, a slow join gets no second copy. After one, Release would have to revoke
+	// the lease, and the other cluster makes that fail.
 	b.SetEndpoints(f.server.Addr)
 	kept, released := acquire(t, b, try("kept")), acquire(t, b, try("released"))
 	b.SetEndpoints(f.server.Addr, foreign.Addr)

@@ -65,8 +65,8 @@ func Send[T any](ctx context.Context, l *Lane, attempt Attempt[T]) Result[T] {
 	return send(ctx, l, 1, func() (Attempt[T], int) { return attempt, 1 })
 }
 
-// send is Send for a request that is prepared only once it has its places. Prepare returns how many of
-// them it needs at most.
+// send is Send for a request that is prepared only once it has its places. Prepare returns how many it
+// needs. Any others are freed, and none is added.
 func send[T any](ctx context.Context, l *Lane, places int, prepare func() (Attempt[T], int)) Result[T] {
 	start := time.Now()
 	f := l.admit(ctx, int64(places))

@@ -45,7 +45,7 @@ var importRules = map[string][]string{
 
 	"etcdbackend": {
 		".", "internal/clock", "internal/backend/",
-		"go.etcd.io/etcd/client/v3", "go.etcd.io/etcd/api/v3", "go.uber.org/zap", "google.golang.org/grpc",
+		"go.etcd.io/etcd/client/v3", "go.etcd.io/etcd/api/v3", "go.uber.org/zap", "golang.org/x/sync", "google.golang.org/grpc",
 	},
 
 	"pgbackend": {".", "internal/clock", "internal/backend/", "github.com/jackc/pgx/v5"},

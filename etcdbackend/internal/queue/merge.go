@@ -76,7 +76,7 @@ func (m *merger) send(ctx context.Context, indexes []int) error {
 	for n, i := range indexes {
 		ops[n] = m.ops[i].op
 	}
-	resp, err := m.store.send(m.store.kv.Txn(ctx).Then(ops...))
+	resp, err := m.store.sendTogether(ctx, ops)
 	if err != nil {
 		return err
 	}

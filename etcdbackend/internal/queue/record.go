@@ -34,16 +34,18 @@ func putFence(fence string, token, seq uint64) clientv3.Op {
 func (s *Store) ClaimRecord(ctx context.Context, key string, token uint64) (locker.Record, error) {
 	fence, value := s.layout.record(key)
 	resp, _, err := s.commit(ctx, s.conn.Writes, func(txn clientv3.Txn) clientv3.Txn {
-		raise := clientv3.OpTxn([]clientv3.Cmp{fenceFrom(fence, token)}, nil, []clientv3.Op{putFence(fence, token, 0)})
-		return txn.If(fenceFrom(fence, token+1)).Else(raise, clientv3.OpGet(fence), clientv3.OpGet(value))
+		return txn.If(fenceFrom(fence, token)).
+			Then(clientv3.OpGet(fence), clientv3.OpGet(value)).
+			Else(putFence(fence, token, 0), clientv3.OpGet(fence), clientv3.OpGet(value))
 	})
-	switch {
-	case err != nil:
+	if err != nil {
 		return locker.Record{}, err
-	case resp.Succeeded:
+	}
+	rec, err := decodeRecord(key, fence, keysRead(resp.Responses...))
+	if rec.Token > token {
 		return locker.Record{}, locker.ErrStaleToken
 	}
-	return decodeRecord(key, fence, keysRead(resp.Responses...))
+	return rec, err
 }
 
 // WriteRecord stores rec if the fence has its token and no later sequence number.

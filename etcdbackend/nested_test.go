@@ -1,0 +1,107 @@
+package etcdbackend_test
+
+import (
+	"context"
+	"slices"
+	"sync/atomic"
+	"testing"
+
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
+	clientv3 "go.etcd.io/etcd/client/v3"
+	"google.golang.org/grpc"
+
+	"github.com/locker/locker"
+	"github.com/locker/locker/etcdbackend"
+	"github.com/locker/locker/internal/servertest"
+)
+
+// needs lists the reasons for which a member can refuse a transaction.
+type needs struct {
+	ReadPermission, WritePermission, Space bool
+}
+
+// needsOfOldMember returns what a member finds that does not look into nested transactions.
+func needsOfOldMember(txns ...*pb.TxnRequest) (n needs) {
+	for _, txn := range txns {
+		if len(txn.Compare) > 0 {
+			n.ReadPermission = true
+		}
+		for _, op := range slices.Concat(txn.Success, txn.Failure) {
+			switch op.Request.(type) {
+			case *pb.RequestOp_RequestRange:
+				n.ReadPermission = true
+			case *pb.RequestOp_RequestDeleteRange:
+				n.WritePermission = true
+			case *pb.RequestOp_RequestPut:
+				n.WritePermission = true
+				n.Space = true
+			}
+		}
+	}
+	return n
+}
+
+// withNested returns txn and all the transactions in it.
+func withNested(txn *pb.TxnRequest) []*pb.TxnRequest {
+	all := []*pb.TxnRequest{txn}
+	for _, op := range slices.Concat(txn.Success, txn.Failure) {
+		if nested := op.GetRequestTxn(); nested != nil {
+			all = append(all, withNested(nested)...)
+		}
+	}
+	return all
+}
+
+// internal/test/routine plays the upgrade in which a difference would make the members diverge.
+func TestOldAndNewMembersRefuseAlike(t *testing.T) {
+	t.Parallel()
+	var on, sharedJoin atomic.Bool
+	on.Store(true)
+	inspect := intercept(&on, func(ctx context.Context, txn *pb.TxnRequest, send sender) error {
+		if old, all := needsOfOldMember(txn), needsOfOldMember(withNested(txn)...); old != all {
+			t.Errorf("an old member checks %+v, and a new one %+v, in %v", old, all, txn)
+		}
+		if isSharedJoin(txn) {
+			sharedJoin.Store(true)
+		}
+		return send(ctx)
+	})
+	f := shared(t)
+	client := f.client(inspect)
+	sendEveryTransaction(t, f.wrap(client))
+	must(t, errOf(etcdbackend.NewGuard(client).Write(t.Context(), f.prefix+"fence", 1)))
+
+	busy := f.crowded(clientv3.Config{DialOptions: []grpc.DialOption{inspect}}, deliver)
+	leases := acquireMany(t, busy, 50)
+	queued := enqueue(t.Context(), t, busy, request(leases[0].Key))
+	concurrently(t, len(leases), func(i int) error { return busy.Release(t.Context(), leases[i]) })
+	must(t, servertest.Receive(t, queued))
+	if !sharedJoin.Load() {
+		t.Error("no join was shared")
+	}
+}
+
+// sendEveryTransaction makes each call of a Backend that is not under load.
+func sendEveryTransaction(t *testing.T, b *etcdbackend.Backend) {
+	t.Helper()
+	ctx := t.Context()
+	exercise(t, b)
+
+	writer := acquire(t, b, try("read"))
+	reader := request("read")
+	reader.Shared = true
+	queued := enqueue(ctx, t, b, reader)
+	must(t, errOf(b.InspectTokens(ctx, []string{"read"})))
+	must(t, b.Release(ctx, writer))
+	must(t, servertest.Receive(t, queued))
+
+	moved, err := b.Transfer(ctx, acquire(t, b, try("moved")), try("moved"))
+	must(t, err)
+	from, to := revocationOf(moved)
+	must(t, errOf(b.Transfer(ctx, from, to)))
+
+	must(t, errOf(b.ClaimRecord(ctx, "job", 1)))
+	must(t, b.WriteRecord(ctx, locker.Record{Key: "job", Token: 1, Seq: 1}))
+	must(t, errOf(b.ReadRecord(ctx, "job")))
+	must(t, b.DeleteRecord(ctx, "job"))
+}

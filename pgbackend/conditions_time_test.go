@@ -37,6 +37,20 @@ func extend(t *testing.T, l locker.Locker, lease locker.Lease) locker.Lease {
 	return lease
 }
 
+// A Backend and its pool each have a clock. The build tag locker_portable tests those of other systems.
+func TestStallInOpenDoesNotShortenALease(t *testing.T) {
+	t.Parallel()
+	early := clock.System()
+	time.Sleep(100 * time.Millisecond)
+	holder, rival := open(t, shared(t)), open(t, shared(t))
+	holder.SetClock(early)
+	lease := extend(t, holder, acquire(t, holder, withTTL(request("k"), time.Second)))
+	acquire(t, rival, request("k"))
+	if left := time.Until(lease.Start.Add(lease.TTL)); left > 0 {
+		t.Errorf("the key has a new holder %v before the renewed lease ends", left)
+	}
+}
+
 // Each heartbeat makes the server compare its timeouts with the TTL.
 func TestTimeoutsCoverTheLease(t *testing.T) {
 	t.Parallel()

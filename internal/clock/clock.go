@@ -41,18 +41,22 @@ func (r Reading) Parted(from Reading) bool {
 }
 
 // System returns the machine's clocks. Called inside a testing/synctest bubble it returns the bubble's clock alone:
-// time.Now is fake there and the boot clock is not.
+// time.Now is fake there and the boot clock is not. The readings of all clocks that it returns in one process, or in
+// one bubble, can be compared with each other.
 func System() Clock {
 	if inBubble() {
-		return monotonic{epoch: time.Now()}
+		return monotonic{}
 	}
 	return system()
 }
 
 // monotonic is a clock for which suspend does not exist.
-type monotonic struct{ epoch time.Time }
+type monotonic struct{}
 
-func (m monotonic) Now() Reading {
+// epoch is the same for every monotonic clock. A gap between two epochs would look like a suspend.
+var epoch = time.Now()
+
+func (monotonic) Now() Reading {
 	now := time.Now()
-	return Reading{Mono: now, Boot: now.Sub(m.epoch)}
+	return Reading{Mono: now, Boot: now.Sub(epoch)}
 }

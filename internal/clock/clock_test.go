@@ -40,6 +40,21 @@ func TestSystemClocksDoNotPartWhileAwake(t *testing.T) {
 	}
 }
 
+// pgbackend compares the readings of two clocks. The build tag locker_portable tests those of other systems.
+func TestClocksShareAnEpoch(t *testing.T) {
+	compare := func(t *testing.T) {
+		t.Helper()
+		first := System()
+		time.Sleep(10 * tolerance)
+		second := System()
+		if from := second.Now(); first.Now().Parted(from) {
+			t.Error("the time between the creation of two clocks counts as a suspend")
+		}
+	}
+	t.Run("system", compare)
+	t.Run("bubble", func(t *testing.T) { faketime.Test(t, compare) })
+}
+
 func TestBubbleLeavesBootTimeOut(t *testing.T) {
 	if inBubble() {
 		t.Fatal("inBubble outside of a bubble")

@@ -12,30 +12,6 @@ import (
 // suspended and cannot be set. Boot reports false if the system has no such clock.
 func Boot() (time.Duration, bool) { return read(bootClock) }
 
-func system() Clock {
-	if _, ok := Boot(); !ok {
-		return monotonic{epoch: time.Now()}
-	}
-	return boottime{}
-}
-
-type boottime struct{}
-
-// Now reads the boot clock and then the monotonic one. It retries after a long gap, which would look
-// like a suspend. In this order, a real suspend between the two counts against the lease.
-func (boottime) Now() Reading {
-	var r Reading
-	for range 8 {
-		before := time.Now()
-		boot, _ := Boot()
-		r = Reading{Mono: time.Now(), Boot: boot}
-		if r.Mono.Sub(before) < narrow {
-			break
-		}
-	}
-	return r
-}
-
 // inBubble recognises the fake time of testing/synctest: only there is time.Now not between two readings of the
 // system's own wall clock. A step of the wall clock could look the same once, but not three times in a row.
 func inBubble() bool {

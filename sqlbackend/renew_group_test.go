@@ -370,19 +370,14 @@ func (d database) testExtendDoesNotWait(t *testing.T) {
 	}
 }
 
-func TestLargeRenewalGroupTakesFewStatements(t *testing.T) {
-	servertest.Long(t)
-	t.Parallel()
+// renewLargeGroup renews 1,250 leases in one group, which it sends after a call of gathered.
+func (d database) renewLargeGroup(t *testing.T, gathered func()) {
+	t.Helper()
 	const batches, size = 5, 250
-	d := startMariaDB(t)
 	b := open(t, d.url, locker.Config{})
 	leases := make([]locker.Lease, batches*size)
 	for i := range leases {
 		leases[i] = acquire(t, b, strconv.Itoa(i))
-	}
-	statements := func() (n int) {
-		check(t, d.QueryRowContext(t.Context(), "SHOW GLOBAL STATUS LIKE 'Questions'").Scan(new(string), &n))
-		return n
 	}
 	free := occupyPool(t, b)
 	mayWait := hint.WithFewLocks(t.Context(), time.Now().Add(time.Minute))
@@ -391,15 +386,46 @@ func TestLargeRenewalGroupTakesFewStatements(t *testing.T) {
 		go func() { results <- b.ExtendBatch(mayWait, batch) }()
 	}
 	awaitGathered(t, b, batches)
-	before := statements()
+	gathered()
 	free()
 	for range batches {
 		for _, r := range servertest.Receive(t, results) {
 			check(t, r.Err)
 		}
 	}
+}
+
+func TestLargeRenewalGroupTakesFewStatements(t *testing.T) {
+	servertest.Long(t)
+	t.Parallel()
+	d := startMariaDB(t)
+	statements := func() (n int) {
+		check(t, d.QueryRowContext(t.Context(), "SHOW GLOBAL STATUS LIKE 'Questions'").Scan(new(string), &n))
+		return n
+	}
+	var before int
+	d.renewLargeGroup(t, func() { before = statements() })
 	if n := statements() - before; n > 20 {
 		t.Errorf("the group took %d statements, want a few", n)
+	}
+}
+
+// Whether MariaDB scans the table for a subquery depends on its statistics, so the test counts the keys.
+func TestRenewalGroupStaysBelowMariaDBsSubquery(t *testing.T) {
+	servertest.Long(t)
+	t.Parallel()
+	d := startMariaDB(t, "--log-output=TABLE")
+	d.renewLargeGroup(t, func() {
+		_, err := d.ExecContext(t.Context(), "SET GLOBAL general_log = ON")
+		check(t, err)
+	})
+	var keys, threshold int
+	check(t, d.QueryRowContext(t.Context(), `
+		SELECT max(length(argument) - length(replace(argument, ' WHEN ', 'WHEN '))), @@in_predicate_conversion_threshold
+		FROM mysql.general_log WHERE argument LIKE '/* locker %'`).Scan(&keys, &threshold))
+	const oneBatch = 256 // with its padding
+	if keys <= oneBatch || keys >= threshold {
+		t.Errorf("the largest statement has %d keys, want more than %d and fewer than %d", keys, oneBatch, threshold)
 	}
 }
 

@@ -48,7 +48,7 @@ setup: servers ## install the servers, and a C compiler for the race detector (D
 	if command -v "$$(go env CC)" >/dev/null; then exit 0; fi; \
 	$(call install,gcc libc6-dev,a C compiler)
 
-setup-long: setup bin/kube-apiserver bin/versitygw ## also build the servers that only the long tests need
+setup-long: setup bin/etcd-old bin/kube-apiserver bin/versitygw ## also build the servers that only the long tests need
 
 # CI=true gives the conformance suite the wider time limits that a busy machine needs. make lint vets.
 TEST := CI=true go test -vet=off -parallel 4
@@ -87,21 +87,23 @@ SIGNAL_FILES := $(patsubst %,internal/command/%_test.go,group jobs run suspend t
 SIGNAL_TESTS = TestStoppedJobIsUnfinished|$(shell grep -ho '^func Test[A-Za-z0-9]*' $(SIGNAL_FILES) | cut -d ' ' -f 2 | paste -sd '|' -)
 
 # The nightly workflow has a job for each part.
-LONG_PARTS := $(addprefix test-long-,others redis sql kubernetes compat routine)
+LONG_PARTS := $(addprefix test-long-,others redis sql kubernetes compat routine portable)
 .PHONY: $(LONG_PARTS)
 
 ifdef PKG
-test-long: setup $(if $(filter $(call import_paths,$(ON_KUBERNETES)),$(shell go list $(PKG))),bin/kube-apiserver)
+# $(call if_tested,PACKAGES,SERVER) is the server if PKG has one of the packages.
+if_tested = $(if $(filter $(call import_paths,$(1)),$(shell go list $(PKG))),$(2))
+test-long: setup $(call if_tested,$(ON_KUBERNETES),bin/kube-apiserver) $(call if_tested,./internal/test/routine,bin/etcd-old)
 	$(LONG_TEST) $(PKG)
 else
-test-long: setup bin/kube-apiserver ## run the long tier of the root module, or of PKG=./sqlbackend
+test-long: setup bin/etcd-old bin/kube-apiserver ## run the long tier of the root module, or of PKG=./sqlbackend
 	$(MAKE) --keep-going $(LONG_PARTS)
 endif
 
 test-long-others: setup
 	$(REST_OF_TESTS) -p 2 $(or $(WAITING),./...)
 	$(REST_OF_TESTS) -p 2 $(FAKE_CLOCK)
-	$(LONG_TEST) -tags locker_portable ./filebackend
+	$(LONG_TEST) -tags locker_portable ./filebackend ./internal/clock
 
 test-long-redis: setup
 	$(REST_OF_TESTS) ./redisbackend
@@ -117,8 +119,13 @@ test-long-compat: setup
 	$(REST_OF_TESTS) ./internal/test/compat
 	$(LONG_TEST) -tags locker_portable -run TestMixedVersions/file ./internal/test/compat
 
-test-long-routine: setup
+test-long-routine: setup bin/etcd-old
 	$(REST_OF_TESTS) ./internal/test/routine
+
+# The suite runs again with the clock that Windows and the BSDs get.
+test-long-portable: setup
+	$(LONG_TEST) -tags locker_portable -run '^Test(Redis|Etcd|Postgres)Conformance$$|^TestStallInOpen' \
+		./redisbackend ./etcdbackend ./pgbackend
 
 test-modules: setup-long ## run the long tier of the nested modules
 	set -e; for module in s3backend lockerotel examples/recipes internal/test/drivers; do (cd $$module && $(LONG_TEST) ./...); done
@@ -219,6 +226,10 @@ update: ## regenerate the other golden files and docs/command.md; review the dif
 
 bin/etcd: tools/etcd/go.mod tools/etcd/go.sum
 	CGO_ENABLED=0 go build -C tools/etcd -race=false -o $(CURDIR)/bin/etcd go.etcd.io/etcd/server/v3
+	@touch $@
+
+bin/etcd-old: tools/etcd-old/go.mod tools/etcd-old/go.sum
+	CGO_ENABLED=0 go build -C $(<D) -race=false -o $(CURDIR)/$@ go.etcd.io/etcd/server/v3
 	@touch $@
 
 bin/kube-apiserver: tools/kube-apiserver/go.mod tools/kube-apiserver/go.sum

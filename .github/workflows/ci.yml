@@ -27,7 +27,7 @@ jobs:
           ${{ fromJSON((github.event_name == 'pull_request' || github.event_name == 'push')
           && '["gate"]'
           || '["check", "test", "plain", "long-others", "long-redis", "long-sql", "long-kubernetes", "long-compat",
-          "long-routine", "modules", "torture", "containers"]') }}
+          "long-routine", "long-portable", "modules", "torture", "containers"]') }}
     runs-on: ubuntu-24.04
     timeout-minutes: 45
     steps:

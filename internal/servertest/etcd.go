@@ -24,17 +24,18 @@ type EtcdOptions struct {
 	TLS        bool     // require TLS
 	ClientCert bool     // require a client certificate; Server.TLS has one
 	Durable    bool     // sync every write to disk, as in production, for benchmarks
+	Old        bool     // run the version from which EtcdCluster.Upgrade starts
 	Args       []string // extra flags, such as "--quota-backend-bytes=…"
 }
 
 // StartEtcd returns the server named by LOCKER_TEST_ETCD if that is set and the options are zero.
 // Otherwise it starts a private single-member etcd. The caller stops it.
 func StartEtcd(ctx context.Context, opts EtcdOptions) (*Server, error) {
-	private := opts.Private || opts.TLS || opts.ClientCert || opts.Durable || len(opts.Args) > 0
+	private := opts.Private || opts.TLS || opts.ClientCert || opts.Durable || opts.Old || len(opts.Args) > 0
 	if given := os.Getenv("LOCKER_TEST_ETCD"); given != "" && !private {
 		return givenEtcd(ctx, given)
 	}
-	program, err := etcdProgram()
+	program, err := opts.program()
 	if err != nil {
 		return nil, err
 	}
@@ -122,20 +123,29 @@ func etcdArgs(folder string, api etcdAPI, i int, peers []int) []string {
 	}
 }
 
-// etcdProgram returns the etcd that make setup built in this repository, or the one in PATH.
-func etcdProgram() (string, error) {
+func (opts EtcdOptions) program() (string, error) {
+	if opts.Old {
+		return builtProgram("etcd-old", "make setup-long")
+	}
+	return etcdProgram()
+}
+
+func etcdProgram() (string, error) { return builtProgram("etcd", "make setup") }
+
+// builtProgram returns the program that a command has built in this repository, or the one in PATH.
+func builtProgram(name, command string) (string, error) {
 	folder, err := os.Getwd()
 	if err != nil {
 		return "", err
 	}
 	for {
-		program := filepath.Join(folder, "bin", "etcd")
+		program := filepath.Join(folder, "bin", name)
 		if info, err := os.Stat(program); err == nil && info.Mode().IsRegular() && info.Mode()&0o111 != 0 {
 			return program, nil
 		}
 		parent := filepath.Dir(folder)
 		if parent == folder {
-			return lookPath("make setup, which builds it into bin/", "etcd")
+			return lookPath(command+", which builds it into bin/", name)
 		}
 		folder = parent
 	}

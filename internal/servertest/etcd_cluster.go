@@ -26,7 +26,7 @@ func StartEtcdCluster(ctx context.Context, members int) (*EtcdCluster, error) {
 }
 
 func startEtcdCluster(ctx context.Context, members int, opts EtcdOptions) (*EtcdCluster, error) {
-	program, err := etcdProgram()
+	program, err := opts.program()
 	if err != nil {
 		return nil, err
 	}
@@ -80,6 +80,19 @@ func (c *EtcdCluster) AddLearner(ctx context.Context) error {
 	}
 	c.Members, c.URL = append(c.Members, learner), c.URL+","+learner.Addr
 	return nil
+}
+
+// Upgrade shuts member i down cleanly, and starts the current version on its data.
+func (c *EtcdCluster) Upgrade(ctx context.Context, i int) error {
+	program, err := etcdProgram()
+	if err != nil {
+		return err
+	}
+	member := c.Members[i]
+	member.mu.Lock()
+	member.command[0] = program
+	member.mu.Unlock()
+	return member.Restart(ctx)
 }
 
 // api returns a client for member i.

@@ -9,5 +9,7 @@
 //
 // TestFleet takes 40 Clients through a pause and a restart, and counts what they cost the server.
 //
+// TestEtcdUpgrade replaces the members of a busy etcd cluster one by one.
+//
 // Kubernetes and S3 get the events of the network from the conformance checks named routine-*.
 package routine

@@ -1,0 +1,181 @@
+package routine
+
+import (
+	"errors"
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+	"time"
+
+	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+	clientv3 "go.etcd.io/etcd/client/v3"
+	"go.uber.org/zap"
+
+	"github.com/locker/locker"
+	"github.com/locker/locker/etcdbackend"
+	"github.com/locker/locker/internal/servertest"
+)
+
+// An upgrade is a cluster whose members all start on the old version, and the traffic on it.
+type upgrade struct {
+	t       *testing.T
+	cluster *servertest.EtcdCluster
+	root    []*clientv3.Client // one for each member
+	traffic *traffic
+}
+
+// While the versions differ, a transaction that only some members refuse makes them diverge.
+func TestEtcdUpgrade(t *testing.T) {
+	servertest.Long(t)
+	t.Run("plain", func(t *testing.T) {
+		u := startUpgrade(t)
+		u.replaceMembers(u.traffic.burst)
+	})
+	t.Run("roles", func(t *testing.T) {
+		secret := filepath.Join(t.TempDir(), "secret")
+		servertest.Must(t, os.WriteFile(secret, []byte("only for this test"), 0o600))
+		u := startUpgrade(t, "--auth-token=jwt,sign-method=HS256,priv-key="+secret)
+		u.replaceMembers(u.changeRoles)
+	})
+	t.Run("full-database", func(t *testing.T) {
+		u := startUpgrade(t, "--quota-backend-bytes=16000000")
+		u.replaceMembers(u.fillDatabase)
+	})
+}
+
+func startUpgrade(t *testing.T, flags ...string) *upgrade {
+	t.Helper()
+	opts := servertest.EtcdOptions{Old: true, Args: append(flags, "--bcrypt-cost=4")}
+	u := &upgrade{t: t, cluster: servertest.EtcdMembersWith(t, 3, opts)}
+	config := clientv3.Config{Endpoints: addrsOf(u.cluster.Members), Logger: zap.NewNop()}
+	enableAuth(t, config)
+	for _, endpoint := range config.Endpoints {
+		u.root = append(u.root, connectToEtcd(t, clientv3.Config{
+			Endpoints: []string{endpoint}, Username: "root", Password: etcdPassword, Logger: zap.NewNop(),
+		}))
+	}
+
+	url := strings.Replace(u.cluster.URL, "://", "://"+appUser+":"+etcdPassword+"@", 1)
+	fromURL, err := locker.OpenLocker(t.Context(), url, locker.Config{})
+	servertest.Must(t, err)
+	t.Cleanup(func() { _ = fromURL.Close() })
+	config.Username, config.Password = appUser, etcdPassword
+	onOwnClient, err := etcdbackend.New(t.Context(), connectToEtcd(t, config), etcdbackend.Options{})
+	servertest.Must(t, err)
+	t.Cleanup(func() { _ = onOwnClient.Close() })
+	u.traffic = startTraffic(t, fromURL, onOwnClient)
+	return u
+}
+
+// replaceMembers upgrades one member after the other, and plays an event before the first and after each.
+func (u *upgrade) replaceMembers(event func()) {
+	const renewalInterval = 5 * time.Second
+	event()
+	for i := range u.cluster.Members {
+		before := u.version(i)
+		u.traffic.burstDuring(func() { servertest.Must(u.t, u.cluster.Upgrade(u.t.Context(), i)) })
+		if u.version(i) == before {
+			u.t.Fatalf("member %d still runs %s", i, before)
+		}
+		event()
+		u.wantSameHashes()
+		sleep(u.t.Context(), renewalInterval)
+		u.traffic.renewHeld()
+	}
+	u.traffic.stop()
+	u.wantSameHashes()
+}
+
+func (u *upgrade) version(member int) string {
+	status, err := u.root[member].Status(u.t.Context(), u.cluster.Members[member].Addr)
+	servertest.Must(u.t, err)
+	return status.Version
+}
+
+// changeRoles outdates every JWT just before a burst of acquires, and again before their releases.
+func (u *upgrade) changeRoles() {
+	const role = "unrelated"
+	u.traffic.burst() // leaves idle leases, so that the next requests are joins
+	_, err := u.root[0].RoleAdd(u.t.Context(), role)
+	servertest.Must(u.t, err)
+	u.traffic.burstAnd(func(int) {
+		_, err := u.root[0].RoleDelete(u.t.Context(), role)
+		servertest.Must(u.t, err)
+	})
+}
+
+// fillDatabase makes a burst meet a full database, and then makes room as an operator would.
+func (u *upgrade) fillDatabase() {
+	ctx, root := u.t.Context(), u.root[0]
+	u.traffic.burst() // leaves idle leases, because a full database grants none
+	u.traffic.duringOutage(func() {
+		var err error
+		for err == nil {
+			_, err = root.Put(ctx, "filler", strings.Repeat("x", 1<<20))
+		}
+		if !errors.Is(err, rpctypes.ErrNoSpace) {
+			u.t.Fatal(err)
+		}
+		servertest.Eventually(u.t, "the alarm is raised", func() bool {
+			list, err := root.AlarmList(ctx)
+			servertest.Must(u.t, err)
+			return len(list.Alarms) > 0
+		})
+		u.traffic.burstAnd(func(granted int) {
+			if granted > 0 {
+				u.t.Errorf("a full database has granted %d locks", granted)
+			}
+		})
+		u.wantSameHashes()
+
+		deleted, err := root.Delete(ctx, "filler")
+		servertest.Must(u.t, err)
+		_, err = root.Compact(ctx, deleted.Header.Revision, clientv3.WithCompactPhysical())
+		servertest.Must(u.t, err)
+		for i := range u.cluster.Members {
+			u.shrink(i)
+		}
+		servertest.Eventually(u.t, "no alarm is left", func() bool {
+			disarmed, err := root.AlarmDisarm(ctx, &clientv3.AlarmMember{})
+			servertest.Must(u.t, err)
+			return len(disarmed.Alarms) == 0
+		})
+	})
+	u.traffic.burst()
+}
+
+// shrink defragments a member until its compaction, which runs in the background, has freed the filler.
+func (u *upgrade) shrink(member int) {
+	root, addr := u.root[member], u.cluster.Members[member].Addr
+	servertest.Eventually(u.t, "the database has shrunk", func() bool {
+		_, err := root.Defragment(u.t.Context(), addr)
+		servertest.Must(u.t, err)
+		status, err := root.Status(u.t.Context(), addr)
+		servertest.Must(u.t, err)
+		return status.DbSize < 1<<20
+	})
+}
+
+// wantSameHashes compares the members' histories up to a revision that all have reached.
+func (u *upgrade) wantSameHashes() {
+	u.t.Helper()
+	var revision int64
+	var hashes []uint32
+	for i, root := range u.root {
+		read, err := root.Get(u.t.Context(), "any key") // waits until the member has applied the log
+		servertest.Must(u.t, err)
+		if i == 0 {
+			revision = read.Header.Revision
+		}
+		if read.Header.Revision < revision {
+			u.t.Fatalf("the members have diverged: member %d is at revision %d, behind %d", i, read.Header.Revision, revision)
+		}
+		hashed, err := root.HashKV(u.t.Context(), u.cluster.Members[i].Addr, revision)
+		servertest.Must(u.t, err)
+		hashes = append(hashes, hashed.Hash)
+	}
+	if hashes[0] != hashes[1] || hashes[0] != hashes[2] {
+		u.t.Fatalf("the members have diverged: at revision %d their hashes are %v", revision, hashes)
+	}
+}

@@ -39,9 +39,10 @@ var (
 	release10 = &release{commit: "ca08d97363512204912326b7d594bf3122eb52c6", format: 5}
 	release11 = &release{commit: "5c341d22ca29ca7d8674f430ff6dbe7b591c776e", format: 5}
 	release12 = &release{commit: "97762b96475352dcb3ff5dca4d37adb7bb63c7fa", format: 5}
+	release13 = &release{commit: "8ee0442dba969e4e2c67b929eeacc5aa93336490", format: 5}
 	releases  = []*release{
 		release1, release2, release3, release4, release5, release6, release7, release8, release9, release10, release11,
-		release12,
+		release12, release13,
 	}
 )
 

@@ -28,6 +28,7 @@ type TxBeginner interface {
 // The lock may come from any backend, but must not be shared. Pass the context of the work under that
 // lock, and limit its time with [locker.WithMaxHold]. The database needs [GuardTable]. If the context
 // ends and fn does not return promptly, GuardedTx closes the connection, which ends the transaction.
+// Behind PgBouncer, that does not end a running statement that ignores the context.
 //
 // The function must not commit, and must return every error of its statements.
 //

@@ -20,36 +20,37 @@ type needs struct {
 	ReadPermission, WritePermission, Space bool
 }
 
-// needsOfOldMember returns what a member finds that does not look into nested transactions.
-func needsOfOldMember(txns ...*pb.TxnRequest) (n needs) {
-	for _, txn := range txns {
-		if len(txn.Compare) > 0 {
-			n.ReadPermission = true
+// checkedByOldMember returns what a member finds that ignores gets and nested transactions.
+func checkedByOldMember(txn *pb.TxnRequest) (n needs) {
+	n.ReadPermission = len(txn.Compare) > 0
+	for _, op := range slices.Concat(txn.Success, txn.Failure) {
+		if remove := op.GetRequestDeleteRange(); remove != nil {
+			n.WritePermission = true
+			n.ReadPermission = n.ReadPermission || remove.PrevKv
 		}
-		for _, op := range slices.Concat(txn.Success, txn.Failure) {
-			switch op.Request.(type) {
-			case *pb.RequestOp_RequestRange:
-				n.ReadPermission = true
-			case *pb.RequestOp_RequestDeleteRange:
-				n.WritePermission = true
-			case *pb.RequestOp_RequestPut:
-				n.WritePermission = true
-				n.Space = true
-			}
+		if op.GetRequestPut() != nil {
+			n.WritePermission = true
+			n.Space = true
 		}
 	}
 	return n
 }
 
-// withNested returns txn and all the transactions in it.
-func withNested(txn *pb.TxnRequest) []*pb.TxnRequest {
-	all := []*pb.TxnRequest{txn}
+// checkedByNewMember returns what a member finds that checks every operation.
+func checkedByNewMember(txn *pb.TxnRequest) needs {
+	n := checkedByOldMember(txn)
 	for _, op := range slices.Concat(txn.Success, txn.Failure) {
+		if op.GetRequestRange() != nil {
+			n.ReadPermission = true
+		}
 		if nested := op.GetRequestTxn(); nested != nil {
-			all = append(all, withNested(nested)...)
+			inner := checkedByNewMember(nested)
+			n.ReadPermission = n.ReadPermission || inner.ReadPermission
+			n.WritePermission = n.WritePermission || inner.WritePermission
+			n.Space = n.Space || inner.Space
 		}
 	}
-	return all
+	return n
 }
 
 // internal/test/routine plays the upgrade in which a difference would make the members diverge.
@@ -58,8 +59,9 @@ func TestOldAndNewMembersRefuseAlike(t *testing.T) {
 	var on, sharedJoin atomic.Bool
 	on.Store(true)
 	inspect := intercept(&on, func(ctx context.Context, txn *pb.TxnRequest, send sender) error {
-		if old, all := needsOfOldMember(txn), needsOfOldMember(withNested(txn)...); old != all {
-			t.Errorf("an old member checks %+v, and a new one %+v, in %v", old, all, txn)
+		old, current := checkedByOldMember(txn), checkedByNewMember(txn)
+		if changesData := current.WritePermission; changesData && old != current {
+			t.Errorf("an old member checks %+v, and a new one %+v, in %v", old, current, txn)
 		}
 		if isSharedJoin(txn) {
 			sharedJoin.Store(true)

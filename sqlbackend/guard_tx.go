@@ -35,8 +35,8 @@ type TxBeginner interface {
 // database must use different keys.
 //
 // If the context ends before the commit, a call on a [*sql.Conn] waits for the rollback. The Conn may
-// then be closed, as after an interrupted statement. With bun's driver, its session then returns to the
-// pool with its settings. So set a tenant or a role with SET LOCAL inside fn, and not on the Conn.
+// then be closed, as after an interrupted statement. With bun's PostgreSQL driver, its session then returns
+// to the pool with its settings. There, set a tenant or a role with SET LOCAL inside fn, and not on the Conn.
 //
 // On a frozen database, no context ends a call of lib/pq, and MySQL's driver needs a readTimeout to end a
 // commit or a rollback.

@@ -23,7 +23,9 @@ type traffic struct {
 	clients []*locker.Client
 	held    []*locker.Lock // from the start to the end
 	stop    func()
-	bursts  atomic.Int32
+
+	bursts    atomic.Int32
+	savedRuns atomic.Int64 // the job's latest checkpoint that is known to be stored
 
 	// calm is held for reading by each call that must succeed, so that an outage begins only after them.
 	calm sync.RWMutex
@@ -128,21 +130,52 @@ func (tr *traffic) handOver(client int) error {
 	if err != nil {
 		return err
 	}
-	return tr.clients[(client+1)%len(tr.clients)].DoAttached(ctx, ticket, nothing)
+	return tr.clients[(client+1)%len(tr.clients)].DoAttached(ctx, ticket, func(ctx context.Context, attached *locker.Lock) error {
+		if attached.Token() != lock.Token() {
+			return fmt.Errorf("token %d was attached as %d", lock.Token(), attached.Token())
+		}
+		_, err := tr.clients[client].Acquire(ctx, lock.Key(), locker.WithNoWait())
+		switch {
+		case err == nil:
+			return fmt.Errorf("%q has two holders after a handover", lock.Key())
+		case errors.Is(err, locker.ErrHeld):
+			return nil
+		}
+		return err
+	})
 }
 
+// runJob counts the runs in the job's checkpoint.
 func (tr *traffic) runJob(client int) error {
-	return job.Job{Key: "job", Work: func(ctx context.Context, run *job.Run) error {
-		return errors.Join(tr.enter(ctx, run.Lock), run.Save(ctx, []byte("checkpoint")))
+	return job.Job{Key: "job", KeepCheckpoint: true, Work: func(ctx context.Context, run *job.Run) error {
+		if err := tr.enter(ctx, run.Lock); err != nil {
+			return err
+		}
+		runs, _ := strconv.ParseInt(string(run.Resume), 10, 64) // 0 in the first run
+		if saved := tr.savedRuns.Load(); runs < saved {
+			return fmt.Errorf("the job resumes from %d, although %d was saved", runs, saved)
+		}
+		if err := run.Save(ctx, strconv.AppendInt(nil, runs+1, 10)); err != nil {
+			return err
+		}
+		tr.savedRuns.Store(runs + 1)
+		return nil
 	}}.Do(tr.t.Context(), tr.clients[client])
 }
 
 // burst makes every client try the same new keys at once, and then release those that it got.
-func (tr *traffic) burst() { tr.burstAnd(func(int) {}) }
+func (tr *traffic) burst() { tr.burstAnd(tr.wantWholeBurst) }
+
+const burstKeys = 64
+
+func (tr *traffic) wantWholeBurst(granted int) {
+	if granted != burstKeys && tr.t.Context().Err() == nil {
+		tr.t.Errorf("a burst on %d free keys got %d locks", burstKeys, granted)
+	}
+}
 
 // burstAnd is like burst, and calls meanwhile before the releases.
 func (tr *traffic) burstAnd(meanwhile func(granted int)) {
-	const keys = 64
 	ctx, burst := tr.t.Context(), tr.bursts.Add(1)
 	var acquires, releases sync.WaitGroup
 	var granted atomic.Int32
@@ -150,7 +183,7 @@ func (tr *traffic) burstAnd(meanwhile func(granted int)) {
 	defer releases.Wait()
 	defer close(release)
 	for _, client := range tr.clients {
-		for i := range keys {
+		for i := range burstKeys {
 			acquires.Add(1)
 			releases.Go(func() {
 				tr.call(func() error {

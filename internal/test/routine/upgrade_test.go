@@ -1,10 +1,12 @@
 package routine
 
 import (
+	"crypto/rand"
 	"errors"
 	"os"
 	"path/filepath"
 	"strings"
+	"sync"
 	"testing"
 	"time"
 
@@ -44,7 +46,49 @@ func TestEtcdUpgrade(t *testing.T) {
 	})
 }
 
-func startUpgrade(t *testing.T, flags ...string) *upgrade {
+// The locks are lost, so this is no routine event. But it must not harm the cluster.
+func TestMixedEtcdAgreesOnWithdrawnPermissions(t *testing.T) {
+	servertest.Long(t)
+	const burst = 64
+	u := startOldCluster(t)
+	servertest.Must(t, u.cluster.Upgrade(t.Context(), 0))
+	permit := func(access clientv3.PermissionType) {
+		from := etcdbackend.DefaultPrefix
+		_, err := u.root[0].RoleGrantPermission(t.Context(), appUser, from, clientv3.GetPrefixRangeEnd(from), access)
+		servertest.Must(t, err)
+	}
+	for _, left := range []clientv3.PermissionType{clientv3.PermissionType(clientv3.PermRead), clientv3.PermissionType(clientv3.PermWrite)} {
+		permit(clientv3.PermissionType(clientv3.PermReadWrite))
+		b := u.openFromURL()
+		try := func() (locker.Lease, error) {
+			return b.Acquire(t.Context(), locker.Request{Key: rand.Text(), ID: rand.Text(), TTL: time.Minute, NoWait: true})
+		}
+		leases := make([]locker.Lease, 2*burst)
+		for i := range leases {
+			var err error
+			leases[i], err = try()
+			servertest.Must(t, err)
+		}
+		for _, lease := range leases[burst:] { // leaves idle leases
+			servertest.Release(t, b, lease)
+		}
+
+		permit(left)
+		var calls sync.WaitGroup
+		for _, lease := range leases[:burst] {
+			calls.Go(func() {
+				if _, err := try(); err == nil {
+					t.Errorf("a user with the permission %v alone got a lock", left)
+				}
+			})
+			calls.Go(func() { _ = b.Release(t.Context(), lease) }) // it may revoke the lease instead
+		}
+		calls.Wait()
+		u.wantSameHashes()
+	}
+}
+
+func startOldCluster(t *testing.T, flags ...string) *upgrade {
 	t.Helper()
 	opts := servertest.EtcdOptions{Old: true, Args: append(flags, "--bcrypt-cost=4")}
 	u := &upgrade{t: t, cluster: servertest.EtcdMembersWith(t, 3, opts)}
@@ -55,16 +99,27 @@ func startUpgrade(t *testing.T, flags ...string) *upgrade {
 			Endpoints: []string{endpoint}, Username: "root", Password: etcdPassword, Logger: zap.NewNop(),
 		}))
 	}
+	return u
+}
 
+func (u *upgrade) openFromURL() locker.Locker {
 	url := strings.Replace(u.cluster.URL, "://", "://"+appUser+":"+etcdPassword+"@", 1)
-	fromURL, err := locker.OpenLocker(t.Context(), url, locker.Config{})
-	servertest.Must(t, err)
-	t.Cleanup(func() { _ = fromURL.Close() })
-	config.Username, config.Password = appUser, etcdPassword
-	onOwnClient, err := etcdbackend.New(t.Context(), connectToEtcd(t, config), etcdbackend.Options{})
+	b, err := locker.OpenLocker(u.t.Context(), url, locker.Config{})
+	servertest.Must(u.t, err)
+	u.t.Cleanup(func() { _ = b.Close() })
+	return b
+}
+
+func startUpgrade(t *testing.T, flags ...string) *upgrade {
+	t.Helper()
+	u := startOldCluster(t, flags...)
+	own := connectToEtcd(t, clientv3.Config{
+		Endpoints: addrsOf(u.cluster.Members), Username: appUser, Password: etcdPassword, Logger: zap.NewNop(),
+	})
+	onOwnClient, err := etcdbackend.New(t.Context(), own, etcdbackend.Options{})
 	servertest.Must(t, err)
 	t.Cleanup(func() { _ = onOwnClient.Close() })
-	u.traffic = startTraffic(t, fromURL, onOwnClient)
+	u.traffic = startTraffic(t, u.openFromURL(), onOwnClient)
 	return u
 }
 
@@ -99,7 +154,8 @@ func (u *upgrade) changeRoles() {
 	u.traffic.burst() // leaves idle leases, so that the next requests are joins
 	_, err := u.root[0].RoleAdd(u.t.Context(), role)
 	servertest.Must(u.t, err)
-	u.traffic.burstAnd(func(int) {
+	u.traffic.burstAnd(func(granted int) {
+		u.traffic.wantWholeBurst(granted)
 		_, err := u.root[0].RoleDelete(u.t.Context(), role)
 		servertest.Must(u.t, err)
 	})

@@ -106,6 +106,8 @@ type Error struct {
 // Error returns a message such as
 //
 //	locker: redis: acquire "invoice/42": connection refused
+//
+// It quotes only the beginning of a key that is too long.
 func (e *Error) Error() string {
 	var b strings.Builder
 	b.WriteString("locker: ")
@@ -113,7 +115,10 @@ func (e *Error) Error() string {
 		b.WriteString(e.Backend + ": ")
 	}
 	b.WriteString(e.Op)
-	if e.Key != "" {
+	switch {
+	case len(e.Key) > MaxKeyLength:
+		fmt.Fprintf(&b, " %.40q...", e.Key)
+	case e.Key != "":
 		fmt.Fprintf(&b, " %q", e.Key)
 	}
 	b.WriteString(": ")

@@ -204,12 +204,19 @@ func WithoutHeartbeat() Option {
 // errors that match [ErrUnavailable] are retried with backoff; other errors end the call at once.
 // Without WithWait, a call waits until its context is done or the backend returns an error.
 //
+// If the context has a deadline, choose a wait that leaves the work its time. Otherwise the callers of a
+// busy key each get it just before their deadline, and few of them finish.
+//
 // The duration must be greater than zero. With [NoLimit], the call waits and retries until its
 // context is done. To try once, use [WithNoWait].
 func WithWait(d time.Duration) Option {
-	return positive("WithWait", d, func(s *settings) {
+	return option(func(s *settings) error {
+		if d <= 0 {
+			return fmt.Errorf("WithWait(%v): the duration must be greater than zero; to try once, use WithNoWait", d)
+		}
 		s.wait = d
 		s.noWait = false
+		return nil
 	})
 }
 

@@ -210,6 +210,13 @@ func TestBadRequestsSendNothing(t *testing.T) {
 	}
 }
 
+func TestErrorQuotesTheBeginningOfALongKey(t *testing.T) {
+	_, c := setup(t)
+	_, err := c.Acquire(t.Context(), strings.Repeat("é", 1500))
+	want := `locker: acquire "` + strings.Repeat("é", 40) + `"...: the key has 3000 bytes: the limit is 512 (hash long names)`
+	equal(t, "the error", fmt.Sprint(err), want)
+}
+
 func TestNewRefusesNil(t *testing.T) {
 	if c, err := locker.New(nil); c != nil || err == nil || err.Error() != "locker: open: the Locker is nil" {
 		t.Errorf("got %v, %v", c, err)

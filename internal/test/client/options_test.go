@@ -32,7 +32,7 @@ func TestBadOptions(t *testing.T) {
 		{"a heartbeat every 2s is too slow for a TTL of 1s", options(locker.WithHeartbeat(2*time.Second), locker.WithTTL(time.Second))},
 		{"a heartbeat every 2s", options(locker.WithTTL(time.Second), locker.WithHeartbeat(2*time.Second))},
 		{"WithWait(-1s)", options(locker.WithWait(-time.Second))},
-		{"WithWait(0s): the duration must be greater than zero", options(locker.WithWait(0))},
+		{"WithWait(0s): the duration must be greater than zero; to try once, use WithNoWait", options(locker.WithWait(0))},
 		{"WithMaxHold(0s): the duration must be greater than zero", options(locker.WithMaxHold(0))},
 		{"WithMaxHold(-1ns)", options(locker.WithMaxHold(-1))},
 		{"WithShared cannot be combined with WithPermits", options(locker.WithShared(), locker.WithPermits(2))},

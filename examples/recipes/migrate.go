@@ -14,7 +14,8 @@ import (
 //
 // A commit that ctx cancels can still take effect, and goose offers no way to prevent that cancellation.
 // Migrate then keeps the lock for five more seconds, so that the next host does not repeat the migration.
-// Give ctx a deadline, or a frozen database keeps the lock held.
+// Give ctx a deadline, or a frozen database keeps the lock held. It must cover the wait of ten minutes and
+// the migrations.
 //
 // MySQL and MariaDB commit DDL at once, so nothing rolls back there. Give each migration one statement
 // that is safe to repeat, such as CREATE TABLE IF NOT EXISTS.

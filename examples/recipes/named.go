@@ -1,0 +1,124 @@
+package recipes
+
+import (
+	"context"
+	"log/slog"
+	"strings"
+	"sync"
+	"time"
+
+	"github.com/locker/locker"
+)
+
+// NamedLocks is for an interface whose Unlock takes only a name, or nothing. It cannot stop the work after a
+// loss, so prefer [locker.Client.Do].
+//
+// Such an Unlock cannot tell which goroutine calls it. So each key also has a local mutex, which stays locked
+// until Unlock, even if the lock is lost. Without it, the next goroutine would get the key after a loss, and
+// the former holder's Unlock would release that goroutine's lock.
+type NamedLocks struct {
+	client *locker.Client
+
+	mu   sync.Mutex
+	keys map[string]*namedLock // only those in use
+}
+
+type namedLock struct {
+	local chan struct{} // the mutex: full from Lock to Unlock
+
+	// Guarded by NamedLocks.mu.
+	users int          // the holder and the waiters
+	lock  *locker.Lock // the holder's, or nil
+}
+
+// NewNamedLocks returns the locks of a Client. All goroutines of a process must share the result.
+func NewNamedLocks(client *locker.Client) *NamedLocks {
+	return &NamedLocks{client: client, keys: make(map[string]*namedLock)}
+}
+
+// Lock waits for key until ctx is done or the server fails. The lock is then renewed until Unlock, whatever
+// becomes of ctx. Limit the wait with ctx, because no option of the Client limits that for the local mutex.
+func (n *NamedLocks) Lock(ctx context.Context, key string) error {
+	named := n.use(key)
+	select {
+	case named.local <- struct{}{}:
+	case <-ctx.Done():
+		n.leave(key, named)
+		return ctx.Err()
+	}
+	lock, err := n.client.Acquire(ctx, key)
+	if err != nil {
+		<-named.local
+		n.leave(key, named)
+		return err
+	}
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	named.lock = lock
+	return nil
+}
+
+// Unlock releases key. Call it once for each Lock that has returned nil. Its error matches [locker.ErrLost]
+// if another process may have had the key meanwhile. It does nothing if no goroutine here holds the key.
+func (n *NamedLocks) Unlock(ctx context.Context, key string) error {
+	n.mu.Lock()
+	named := n.keys[key]
+	if named == nil || named.lock == nil {
+		n.mu.Unlock()
+		return nil
+	}
+	lock := named.lock
+	named.lock = nil
+	n.mu.Unlock()
+
+	err := lock.Release(ctx)
+	<-named.local
+	n.leave(key, named)
+	return err
+}
+
+func (n *NamedLocks) use(key string) *namedLock {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	named := n.keys[key]
+	if named == nil {
+		named = &namedLock{local: make(chan struct{}, 1)}
+		n.keys[strings.Clone(key)] = named // Fiber reuses the memory of a request's strings
+	}
+	named.users++
+	return named
+}
+
+func (n *NamedLocks) leave(key string, named *namedLock) {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	named.users--
+	if named.users == 0 {
+		delete(n.keys, key)
+	}
+}
+
+// Locker returns the lock of one key. Its methods cannot return an error, so they log it, and Lock then
+// tries again. Once the Client has shut down, Lock never returns, so do not wait for its callers then.
+func (n *NamedLocks) Locker(key string) sync.Locker { return keyLocker{n, strings.Clone(key)} }
+
+type keyLocker struct {
+	locks *NamedLocks
+	key   string
+}
+
+func (l keyLocker) Lock() {
+	for retry := time.Tick(time.Second); ; <-retry {
+		err := l.locks.Lock(context.Background(), l.key)
+		if err == nil {
+			return
+		}
+		slog.Error("could not lock", "key", l.key, "error", err)
+	}
+}
+
+func (l keyLocker) Unlock() {
+	if err := l.locks.Unlock(context.Background(), l.key); err != nil {
+		slog.Error("could not unlock", "key", l.key, "error", err)
+	}
+}

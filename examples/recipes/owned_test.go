@@ -1,0 +1,84 @@
+package recipes_test
+
+import (
+	"context"
+	"errors"
+	"testing"
+	"time"
+
+	"github.com/locker/locker"
+	"github.com/locker/locker/examples/recipes"
+	"github.com/locker/locker/internal/servertest"
+	"github.com/locker/locker/membackend"
+)
+
+type lockAs func(ctx context.Context, client *locker.Client, key, owner string, d time.Duration) error
+
+// lockWithMinHold looks right, but on some backends its lock needs this process. Do not copy it.
+func lockWithMinHold(ctx context.Context, client *locker.Client, key, owner string, d time.Duration) error {
+	return client.Do(ctx, key, nothing, locker.WithNoWait(), locker.WithHolder(owner), locker.WithMinHold(d))
+}
+
+func TestOwnedLockUnderFaults(t *testing.T) {
+	partition := func(f fleet, lock lockAs) error { return outliveProcess(f, lock, func(p process) { p.network.Cut() }) }
+	restart := func(f fleet, lock lockAs) error { return outliveProcess(f, lock, process.kill) }
+	playFaults(t, lockAs(recipes.LockAs), []fault[lockAs]{
+		{name: "loss", play: loseOwnedLock, needsHandover: true},
+		{name: "partition", play: partition, needsHandover: true, obvious: lockWithMinHold, harm: errTwoHolders, harmedOn: "etcd"},
+		{name: "restart", play: restart, needsHandover: true, obvious: lockWithMinHold, harm: errTwoHolders, harmedOn: "etcd"},
+	})
+}
+
+// The lock expires while another owner in the same process keeps trying.
+func loseOwnedLock(f fleet, lock lockAs) error {
+	ctx, client := f.t.Context(), f.start().Client
+	began := time.Now()
+	must(f.t, lock(ctx, client, f.key, "first", fleetTTL))
+	for err := locker.ErrHeld; errors.Is(err, locker.ErrHeld); time.Sleep(100 * time.Millisecond) {
+		if time.Since(began) > patience {
+			return errNeverFree
+		}
+		err = lock(ctx, client, f.key, "second", time.Hour)
+	}
+	if time.Since(began) < fleetTTL {
+		return errTwoHolders
+	}
+	wantIs(f.t, recipes.UnlockAs(ctx, client, f.key, "first"), locker.ErrHeld)
+	must(f.t, recipes.UnlockAs(ctx, client, f.key, "second"))
+	wantIs(f.t, recipes.UnlockAs(ctx, client, f.key, "second"), recipes.ErrNotLocked)
+	return nil
+}
+
+// outliveProcess wants a lock to last without the process that took it, until another process unlocks it.
+func outliveProcess(f fleet, lock lockAs, cutOff func(process)) error {
+	ctx, p, next := f.t.Context(), f.start(), f.start().Client
+	must(f.t, lock(ctx, p.Client, f.key, "owner", time.Hour))
+	cutOff(p)
+	if err := f.awaitExpiry(); !errors.Is(err, errNeverFree) {
+		must(f.t, err)
+		return errTwoHolders
+	}
+	wantIs(f.t, lock(ctx, next, f.key, "owner", time.Hour), locker.ErrHeld)
+	must(f.t, recipes.UnlockAs(ctx, next, f.key, "owner"))
+	return f.awaitExpiry()
+}
+
+// Advisory locks have neither handover nor labels.
+func TestOwnedLockNeedsHandover(t *testing.T) {
+	f := fleet{lockServer{url: servertest.Postgres(t, servertest.PostgresOptions{Private: true}).URL}, t, "key"}
+	ctx, client := t.Context(), f.start().Client
+	wantIs(t, recipes.LockAs(ctx, client, f.key, "owner", time.Hour), errors.ErrUnsupported)
+	lock, err := f.start().Acquire(ctx, f.key, locker.WithNoWait())
+	must(t, err)
+	if err := recipes.UnlockAs(ctx, client, f.key, ""); err == nil {
+		t.Error("an empty ID has unlocked the key")
+	}
+	must(t, lock.Release(ctx))
+}
+
+func TestOwnedLockNeedsAnID(t *testing.T) {
+	store := membackend.NewStore()
+	if err := recipes.LockAs(t.Context(), newClient(t, store), "key", "", time.Hour); err == nil || len(store.Holdings()) > 0 {
+		t.Errorf("got %v, and the server has %v", err, store.Holdings())
+	}
+}

@@ -1,0 +1,82 @@
+package recipes
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/locker/locker"
+)
+
+// A RenewedLock is for a caller that renews by itself, as client-go's elector does. It cannot stop the work
+// after a loss, so prefer [locker.Client.Do] or [locker.Client.Lead].
+//
+// It has no heartbeat, and each Renew asks the server. Such a caller takes a success to mean a whole new TTL.
+// If Renew only reported that the heartbeat has kept the lock so far, the caller would outlast it in an outage.
+type RenewedLock struct {
+	client *locker.Client
+	opts   []locker.Option
+
+	mu   sync.Mutex
+	lock *locker.Lock
+	ttl  time.Duration
+}
+
+// AcquireRenewed is like [locker.Client.Acquire], but the lock expires after ttl unless it is renewed.
+func AcquireRenewed(ctx context.Context, client *locker.Client, key string, ttl time.Duration, opts ...locker.Option) (*RenewedLock, error) {
+	l := &RenewedLock{client: client, opts: slices.Clone(opts), ttl: ttl}
+	var err error
+	l.lock, err = client.Acquire(ctx, key, l.options(ttl)...)
+	if err != nil {
+		return nil, err
+	}
+	return l, nil
+}
+
+func (l *RenewedLock) options(ttl time.Duration) []locker.Option {
+	return slices.Concat(l.opts, []locker.Option{locker.WithoutHeartbeat(), locker.WithTTL(ttl)})
+}
+
+// Renew keeps the lock for ttl, counted from the start of the call, less the Client's margin. If the error
+// matches [locker.ErrLost], the lock is gone. After any other, it keeps its previous deadline.
+//
+// A new ttl needs a backend with handover. In an outage, such a call can outlast ctx, and loses the lock.
+func (l *RenewedLock) Renew(ctx context.Context, ttl time.Duration) error {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if ttl == l.ttl {
+		return l.lock.Extend(ctx)
+	}
+	err := l.changeTTL(ctx, ttl)
+	if err != nil && l.lock.Err() != nil {
+		return fmt.Errorf("%w: %w", locker.ErrLost, err)
+	}
+	return err
+}
+
+// changeTTL hands the lock over to itself. The key is never free, and the token stays the same.
+func (l *RenewedLock) changeTTL(ctx context.Context, ttl time.Duration) error {
+	if err := ctx.Err(); err != nil {
+		return err
+	}
+	ticket, err := l.lock.Detach(ctx, ttl)
+	if err != nil {
+		return err
+	}
+	// Attach inherits no option. To give up here would lose the lock.
+	lock, err := l.client.Attach(context.WithoutCancel(ctx), ticket, l.options(ttl)...)
+	if err != nil {
+		return err
+	}
+	l.lock, l.ttl = lock, ttl
+	return nil
+}
+
+// Release is like [locker.Lock.Release].
+func (l *RenewedLock) Release(ctx context.Context) error {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return l.lock.Release(ctx)
+}

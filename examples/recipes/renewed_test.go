@@ -1,0 +1,182 @@
+package recipes_test
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"testing"
+	"time"
+
+	"github.com/locker/locker"
+	"github.com/locker/locker/examples/recipes"
+	"github.com/locker/locker/internal/faketime"
+	"github.com/locker/locker/internal/servertest"
+	"github.com/locker/locker/membackend"
+)
+
+type (
+	renewedLock interface {
+		Renew(ctx context.Context, ttl time.Duration) error
+		Release(ctx context.Context) error
+	}
+	acquireRenewed func(ctx context.Context, client *locker.Client, key string, ttl time.Duration) (renewedLock, error)
+)
+
+// lockWithHeartbeat looks right, but leaves the renewals to the Client. Do not copy it.
+type lockWithHeartbeat struct{ *locker.Lock }
+
+func acquireWithHeartbeat(ctx context.Context, client *locker.Client, key string, ttl time.Duration) (renewedLock, error) {
+	lock, err := client.Acquire(ctx, key, locker.WithTTL(ttl))
+	return lockWithHeartbeat{lock}, err
+}
+
+func (l lockWithHeartbeat) Renew(context.Context, time.Duration) error { return l.Err() }
+
+// forgetfulLock looks right, but does not pass WithoutHeartbeat to Attach. Do not copy it.
+type forgetfulLock struct {
+	*locker.Lock
+	client *locker.Client
+}
+
+func acquireForgetful(ctx context.Context, client *locker.Client, key string, ttl time.Duration) (renewedLock, error) {
+	lock, err := client.Acquire(ctx, key, locker.WithTTL(ttl), locker.WithoutHeartbeat())
+	return &forgetfulLock{lock, client}, err
+}
+
+func (l *forgetfulLock) Renew(ctx context.Context, ttl time.Duration) error {
+	ticket, err := l.Detach(ctx, ttl)
+	if err == nil {
+		l.Lock, err = l.client.Attach(ctx, ticket, locker.WithTTL(ttl))
+	}
+	return err
+}
+
+func TestRenewedLockUnderFaults(t *testing.T) {
+	recipe := func(ctx context.Context, client *locker.Client, key string, ttl time.Duration) (renewedLock, error) {
+		return recipes.AcquireRenewed(ctx, client, key, ttl)
+	}
+	playFaults(t, acquireRenewed(recipe), []fault[acquireRenewed]{
+		{name: "loss", play: loseRenewedLock},
+		{name: "partition", play: partitionLeader, obvious: acquireWithHeartbeat, harm: errTwoHolders},
+		{name: "restart", play: restartWithRenewedLock},
+		{name: "hang", play: hangWithRenewedLock, obvious: acquireWithHeartbeat, harm: errNeverFree},
+		{name: "new TTL", play: hangAfterNewTTL, needsHandover: true, obvious: acquireForgetful, harm: errNeverFree},
+	})
+}
+
+// The former holder can neither renew nor release the lock of a waiter in its process.
+func loseRenewedLock(f fleet, acquire acquireRenewed) error {
+	ctx, p := f.t.Context(), f.start()
+	former, err := acquire(ctx, p.Client, f.key, fleetTTL)
+	must(f.t, err)
+	waiter := make(chan renewedLock, 1)
+	go func() {
+		next, err := acquire(ctx, p.Client, f.key, time.Minute)
+		wantIs(f.t, err, nil)
+		waiter <- next
+	}()
+	f.revoke()
+	next := servertest.Receive(f.t, waiter)
+	wantIs(f.t, former.Renew(ctx, fleetTTL), locker.ErrLost)
+	wantIs(f.t, former.Renew(ctx, time.Hour), locker.ErrLost)
+	wantIs(f.t, former.Release(ctx), locker.ErrLost)
+	return errors.Join(next.Renew(ctx, time.Minute), next.Release(ctx))
+}
+
+// lead renews as client-go's elector does, whose periods are 2 s and 10 s for a lease of 15 s. It returns when
+// the elector would stop leading.
+func lead(ctx context.Context, lock renewedLock) {
+	const retryPeriod, renewDeadline = fleetTTL * 2 / 15, fleetTTL * 10 / 15
+	renew := func() bool {
+		ctx, cancel := context.WithTimeout(ctx, renewDeadline)
+		defer cancel()
+		for lock.Renew(ctx, fleetTTL) != nil {
+			select {
+			case <-time.After(retryPeriod):
+			case <-ctx.Done():
+				return false
+			}
+		}
+		return true
+	}
+	for ctx.Err() == nil && renew() {
+		time.Sleep(retryPeriod)
+	}
+}
+
+func partitionLeader(f fleet, acquire acquireRenewed) error {
+	ctx, p, rival := f.t.Context(), f.start(), f.start()
+	lock, err := acquire(ctx, p.Client, f.key, fleetTTL)
+	must(f.t, err)
+	leading, resign := context.WithCancel(ctx)
+	go func() {
+		defer resign()
+		lead(ctx, lock)
+	}()
+	wantIs(f.t, rival.Do(ctx, f.key, nothing, locker.WithWait(2*fleetTTL)), locker.ErrHeld)
+	p.network.Cut()
+	return rival.Do(ctx, f.key, func(context.Context, *locker.Lock) error {
+		if leading.Err() == nil {
+			return errTwoHolders
+		}
+		return nil
+	}, locker.WithWait(patience))
+}
+
+func restartWithRenewedLock(f fleet, acquire acquireRenewed) error {
+	dead := f.start()
+	lock, err := acquire(f.t.Context(), dead.Client, f.key, fleetTTL)
+	must(f.t, err)
+	must(f.t, lock.Renew(f.t.Context(), fleetTTL))
+	dead.kill()
+	return f.awaitExpiry()
+}
+
+func hangWithRenewedLock(f fleet, acquire acquireRenewed) error {
+	_, err := acquire(f.t.Context(), f.start().Client, f.key, fleetTTL)
+	must(f.t, err)
+	return f.awaitExpiry()
+}
+
+func hangAfterNewTTL(f fleet, acquire acquireRenewed) error {
+	lock, err := acquire(f.t.Context(), f.start().Client, f.key, time.Hour)
+	must(f.t, err)
+	before := f.holder().Token
+	must(f.t, lock.Renew(f.t.Context(), fleetTTL))
+	if after := f.holder().Token; after != before {
+		f.t.Errorf("the token has changed from %d to %d", before, after)
+	}
+	return f.awaitExpiry()
+}
+
+// awaitExpiry waits for a lock that has at most fleetTTL left.
+func (f fleet) awaitExpiry() error {
+	err := f.start().Do(f.t.Context(), f.key, nothing, locker.WithWait(3*fleetTTL))
+	if errors.Is(err, locker.ErrHeld) {
+		return fmt.Errorf("%w: %w", errNeverFree, err)
+	}
+	return err
+}
+
+func TestRenewSaysWhetherTheLockIsKept(t *testing.T) {
+	faketime.Test(t, func(t *testing.T) {
+		ctx, store := t.Context(), membackend.NewStore()
+		lock, err := recipes.AcquireRenewed(ctx, newClient(t, store), "key", time.Minute, locker.WithHolder("me"))
+		must(t, err)
+		canceled, cancel := context.WithCancel(ctx)
+		cancel()
+		for _, err := range []error{lock.Renew(canceled, time.Hour), lock.Renew(ctx, -time.Second)} {
+			if err == nil || errors.Is(err, locker.ErrLost) {
+				t.Errorf("got %v, want an error that keeps the lock", err)
+			}
+		}
+		must(t, lock.Renew(ctx, time.Hour))
+		time.Sleep(59 * time.Minute)
+		must(t, lock.Renew(ctx, time.Hour))
+		if held := store.Holdings(); len(held) != 1 || held[0].Holder != "me" || held[0].Remaining != time.Hour {
+			t.Errorf("the server has %+v, want an hour for the same holder", held)
+		}
+		store.SetAvailable(false)
+		wantIs(t, lock.Renew(ctx, time.Minute), locker.ErrLost)
+	})
+}

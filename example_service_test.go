@@ -7,6 +7,7 @@ import (
 	"log"
 	"net/http"
 	"net/http/httptest"
+	"strconv"
 	"time"
 
 	"github.com/locker/locker"
@@ -40,16 +41,21 @@ func ExampleClient_Ping() {
 func ExampleClient_Do_handler() {
 	store, client := newExampleClient()
 	defer client.Shutdown(context.Background())
-	shipOrder := func(context.Context, *locker.Lock) error { return nil }
+	shipOrder := func(context.Context, *locker.Lock, int) error { return nil }
 
 	mux := http.NewServeMux()
 	mux.HandleFunc("POST /orders/{id}", func(w http.ResponseWriter, r *http.Request) {
+		id, err := strconv.Atoi(r.PathValue("id")) // "042" and "42" need the same key
+		if err != nil {
+			http.NotFound(w, r)
+			return
+		}
 		ctx, cancel := context.WithTimeout(r.Context(), 2*time.Second)
 		defer cancel()
 		started := false
-		err := client.Do(ctx, "order/"+r.PathValue("id"), func(ctx context.Context, lock *locker.Lock) error {
+		err = client.Do(ctx, "order/"+strconv.Itoa(id), func(ctx context.Context, lock *locker.Lock) error {
 			started = true
-			return shipOrder(ctx, lock)
+			return shipOrder(ctx, lock, id)
 		}, locker.WithNoWait())
 		switch {
 		case err == nil:
@@ -78,12 +84,12 @@ func ExampleClient_Do_handler() {
 		log.Fatal(err)
 	}
 	defer func() { _ = lock.Release(context.Background()) }()
-	fmt.Println("held:", post("/orders/7"))
+	fmt.Println("held:", post("/orders/7"), post("/orders/007"))
 	store.SetAvailable(false)
 	fmt.Println("outage:", post("/orders/8"))
 	store.SetAvailable(true)
 
-	shipOrder = func(ctx context.Context, _ *locker.Lock) error {
+	shipOrder = func(ctx context.Context, _ *locker.Lock, _ int) error {
 		expired, cancel := context.WithTimeout(ctx, 0)
 		defer cancel()
 		fmt.Println("Shutdown:", client.Shutdown(expired))
@@ -94,7 +100,7 @@ func ExampleClient_Do_handler() {
 	fmt.Println("closed before the work:", post("/orders/10"))
 	// Output:
 	// free: 204
-	// held: 409
+	// held: 409 409
 	// outage: 503
 	// Shutdown: context deadline exceeded
 	// closed during the work: 500

@@ -8,6 +8,8 @@ import (
 	"log"
 	"time"
 
+	"github.com/google/uuid"
+
 	"github.com/locker/locker"
 	_ "github.com/locker/locker/membackend"
 	"github.com/locker/locker/sqlbackend"
@@ -48,8 +50,11 @@ func ExampleGuardedTxAll() {
 	}
 	defer db.Close()
 	if _, err := db.ExecContext(ctx, sqlbackend.PostgresGuardTable+`;
-		CREATE TABLE IF NOT EXISTS wallets (id text PRIMARY KEY, balance bigint);
-		INSERT INTO wallets VALUES ('wallet/7', 100), ('wallet/3', 0) ON CONFLICT DO NOTHING`); err != nil {
+		CREATE TABLE IF NOT EXISTS wallets (id uuid PRIMARY KEY, balance bigint)`); err != nil {
+		log.Fatal(err)
+	}
+	from, to, amount := uuid.New(), uuid.New(), 10 // from a request, get them with uuid.Parse
+	if _, err := db.ExecContext(ctx, "INSERT INTO wallets VALUES ($1, 100), ($2, 0)", from, to); err != nil {
 		log.Fatal(err)
 	}
 	client, err := locker.Open(ctx, "mem://wallets") // in production, the URL of your lock server
@@ -58,7 +63,6 @@ func ExampleGuardedTxAll() {
 	}
 	defer client.Shutdown(context.Background())
 
-	from, to, amount := "wallet/7", "wallet/3", 10
 	transfer := func(ctx context.Context, tx *sql.Tx) error {
 		var balance int
 		if err := tx.QueryRowContext(ctx, "SELECT balance FROM wallets WHERE id = $1", from).Scan(&balance); err != nil {
@@ -73,7 +77,8 @@ func ExampleGuardedTxAll() {
 		const credit = "UPDATE wallets SET balance = balance + $2 WHERE id = $1 RETURNING balance"
 		return tx.QueryRowContext(ctx, credit, to, amount).Scan(&balance) // fails if there is no such wallet
 	}
-	err = client.DoAll(ctx, []string{from, to}, func(ctx context.Context, locks map[string]*locker.Lock) error {
+	keys := []string{"wallet/" + from.String(), "wallet/" + to.String()} // parsed UUIDs, which have one spelling
+	err = client.DoAll(ctx, keys, func(ctx context.Context, locks map[string]*locker.Lock) error {
 		return sqlbackend.GuardedTxAll(ctx, db, sqlbackend.Postgres, locks, transfer)
 	}, locker.WithMaxHold(20*time.Second))
 	fmt.Println("error:", err)

@@ -12,7 +12,7 @@ import (
 
 // OrderHandler serves a pattern such as "POST /orders/{id}", and calls shipOrder under the order's lock.
 //
-// The option wait is [locker.WithNoWait] to refuse a busy order, or locker.WithWait(time.Second) to queue
+// The wait option is [locker.WithNoWait] to refuse a busy order, or locker.WithWait(time.Second) to queue
 // for it. A longer wait would leave the work too little of the request's two seconds.
 func OrderHandler(client *locker.Client, wait locker.Option, shipOrder func(context.Context, *locker.Lock, int) error) http.HandlerFunc {
 	return func(w http.ResponseWriter, r *http.Request) {

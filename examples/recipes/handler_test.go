@@ -120,7 +120,7 @@ func TestHandlerMeetsARush(t *testing.T) {
 	if served, canceled := rush(t, locker.WithWait(time.Second)); served < 75 || canceled > 0 {
 		t.Errorf("%d of a possible 80 were served, and %d were canceled during their work", served, canceled)
 	}
-	if served, canceled := rush(t, locker.WithWait(locker.NoLimit)); served > canceled {
+	if served, canceled := rush(t, locker.WithWait(locker.NoLimit)); served >= canceled {
 		t.Errorf("with only the deadline, %d were served and %d canceled, so the test cannot show that the limit works", served, canceled)
 	}
 }

@@ -32,12 +32,13 @@ type namedLock struct {
 }
 
 // NewNamedLocks returns the locks of a Client. All goroutines of a process must share the result.
+// The Client's default options apply, so with WithMaxHold or WithoutHeartbeat a lock can end during the work.
 func NewNamedLocks(client *locker.Client) *NamedLocks {
 	return &NamedLocks{client: client, keys: make(map[string]*namedLock)}
 }
 
 // Lock waits for key until ctx is done or the server fails. The lock is then renewed until Unlock, whatever
-// becomes of ctx. Limit the wait with ctx, because no option of the Client limits that for the local mutex.
+// becomes of ctx. Give ctx a timeout, because no option limits the wait for the local mutex.
 func (n *NamedLocks) Lock(ctx context.Context, key string) error {
 	named := n.use(key)
 	select {
@@ -83,7 +84,7 @@ func (n *NamedLocks) use(key string) *namedLock {
 	named := n.keys[key]
 	if named == nil {
 		named = &namedLock{local: make(chan struct{}, 1)}
-		n.keys[strings.Clone(key)] = named // Fiber reuses the memory of a request's strings
+		n.keys[strings.Clone(key)] = named // some frameworks reuse the memory of a request's strings
 	}
 	named.users++
 	return named
@@ -99,7 +100,7 @@ func (n *NamedLocks) leave(key string, named *namedLock) {
 }
 
 // Locker returns the lock of one key. Its methods cannot return an error, so they log it, and Lock then
-// tries again. Once the Client has shut down, Lock never returns, so do not wait for its callers then.
+// tries again. So Lock never returns for an invalid key, or once the Client has shut down.
 func (n *NamedLocks) Locker(key string) sync.Locker { return keyLocker{n, strings.Clone(key)} }
 
 type keyLocker struct {

@@ -87,7 +87,9 @@ func unlockAfterLoss(f fleet, open newNamedLocks, lose func(process)) error {
 	select { // the first goroutine works on, because nothing stops it
 	case err := <-waiter:
 		must(f.t, err)
-		return errTwoHolders
+		must(f.t, locks.Unlock(ctx, f.key)) // by the first goroutine
+		must(f.t, f.start().Do(ctx, f.key, nothing, locker.WithNoWait()))
+		return fmt.Errorf("%w, and the former holder's Unlock has freed the key for a third", errTwoHolders)
 	case <-time.After(2 * fleetTTL):
 	}
 	wantIs(f.t, locks.Unlock(ctx, f.key), locker.ErrLost)
@@ -118,7 +120,7 @@ func TestNamedLocksKeepNoUnusedKey(t *testing.T) {
 		ctx, store := t.Context(), membackend.NewStore()
 		locks := recipes.NewNamedLocks(newClient(t, store))
 		buffer := []byte("key")
-		key := unsafe.String(&buffer[0], len(buffer)) // as Fiber passes it
+		key := unsafe.String(&buffer[0], len(buffer)) // as fasthttp passes it
 		must(t, locks.Lock(ctx, key))
 		copy(buffer, "new")
 

@@ -18,13 +18,11 @@ var errNoOwner = errors.New("the owner's ID is empty")
 //
 // Give each holder an ID of its own. Every client of the server can read it. The error matches
 // [locker.ErrHeld] if the key is locked, even by the same owner. The backend must have handover.
-//
-// To suppress the repeats of a message, lock a key for it, and leave the lock to expire.
 func LockAs(ctx context.Context, client *locker.Client, key, owner string, d time.Duration) error {
 	if owner == "" {
 		return errNoOwner
 	}
-	lock, err := client.Acquire(ctx, key, locker.WithNoWait(), locker.WithHolder(owner))
+	lock, err := client.Acquire(ctx, key, locker.WithNoWait(), locker.WithHolder(owner), locker.WithMinHold(0))
 	if err != nil {
 		return err
 	}
@@ -33,12 +31,17 @@ func LockAs(ctx context.Context, client *locker.Client, key, owner string, d tim
 	return err
 }
 
-// UnlockAs frees key if owner has locked it, in any process. Otherwise the error matches [ErrNotLocked],
-// [locker.ErrHeld] for another owner's lock, or [locker.ErrLost] if the lock has ended during the call.
+// UnlockAs frees key if owner has locked it, in any process. If owner has no lock, the error matches
+// [ErrNotLocked], [locker.ErrHeld] for another owner's, or [locker.ErrLost] if it has ended during the call.
+//
+// Like a release, it works after ctx is canceled. It fails in an outage, and once Shutdown has begun. The key
+// then stays locked until it expires, or until another call succeeds.
 func UnlockAs(ctx context.Context, client *locker.Client, key, owner string) error {
 	if owner == "" {
 		return errNoOwner // it would match any lock without a label
 	}
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), 10*time.Second)
+	defer cancel()
 	held, err := client.Inspect(ctx, key)
 	switch {
 	case err != nil:

@@ -34,17 +34,21 @@ func loseOwnedLock(f fleet, lock lockAs) error {
 	ctx, client := f.t.Context(), f.start().Client
 	began := time.Now()
 	must(f.t, lock(ctx, client, f.key, "first", fleetTTL))
-	for err := locker.ErrHeld; errors.Is(err, locker.ErrHeld); time.Sleep(100 * time.Millisecond) {
-		if time.Since(began) > patience {
-			return errNeverFree
+	servertest.Eventually(f.t, "the lock has expired", func() bool {
+		time.Sleep(100 * time.Millisecond)
+		err := lock(ctx, client, f.key, "second", time.Hour)
+		if !errors.Is(err, locker.ErrHeld) {
+			must(f.t, err)
 		}
-		err = lock(ctx, client, f.key, "second", time.Hour)
-	}
+		return err == nil
+	})
 	if time.Since(began) < fleetTTL {
 		return errTwoHolders
 	}
 	wantIs(f.t, recipes.UnlockAs(ctx, client, f.key, "first"), locker.ErrHeld)
-	must(f.t, recipes.UnlockAs(ctx, client, f.key, "second"))
+	hungUp, cancel := context.WithCancel(ctx)
+	cancel()
+	must(f.t, recipes.UnlockAs(hungUp, client, f.key, "second"))
 	wantIs(f.t, recipes.UnlockAs(ctx, client, f.key, "second"), recipes.ErrNotLocked)
 	return nil
 }
@@ -61,6 +65,50 @@ func outliveProcess(f fleet, lock lockAs, cutOff func(process)) error {
 	wantIs(f.t, lock(ctx, next, f.key, "owner", time.Hour), locker.ErrHeld)
 	must(f.t, recipes.UnlockAs(ctx, next, f.key, "owner"))
 	return f.awaitExpiry()
+}
+
+// A consumer handles a message unless its key is locked.
+type consumer func(ctx context.Context, client *locker.Client, key string, handle func() error) error
+
+func TestRepeatsAreSuppressed(t *testing.T) {
+	asAdvised := func(ctx context.Context, client *locker.Client, key string, handle func() error) error {
+		return client.Do(ctx, key, func(ctx context.Context, lock *locker.Lock) error {
+			if err := handle(); err != nil {
+				return err
+			}
+			_, err := lock.Detach(ctx, time.Hour)
+			return err
+		}, locker.WithNoWait())
+	}
+	withMinHold := func(ctx context.Context, client *locker.Client, key string, handle func() error) error {
+		work := func(context.Context, *locker.Lock) error { return handle() }
+		return client.Do(ctx, key, work, locker.WithNoWait(), locker.WithMinHold(time.Hour))
+	}
+	playFaults(t, consumer(asAdvised), []fault[consumer]{
+		{name: "restart", play: restartAfterMessage, needsHandover: true, obvious: withMinHold, harm: errRepeated, harmedOn: "etcd"},
+		{name: "failure", play: failOnMessage, needsHandover: true},
+	})
+}
+
+var errRepeated = errors.New("the message was handled again")
+
+func restartAfterMessage(f fleet, consume consumer) error {
+	dead := f.start()
+	must(f.t, consume(f.t.Context(), dead.Client, f.key, func() error { return nil }))
+	dead.kill()
+	time.Sleep(3 * fleetTTL)
+	err := consume(f.t.Context(), f.start().Client, f.key, func() error { return errRepeated })
+	if errors.Is(err, locker.ErrHeld) {
+		return nil
+	}
+	return err
+}
+
+// A message whose handler has failed is no repeat.
+func failOnMessage(f fleet, consume consumer) error {
+	failure := errors.New("the handler has failed")
+	wantIs(f.t, consume(f.t.Context(), f.start().Client, f.key, func() error { return failure }), failure)
+	return consume(f.t.Context(), f.start().Client, f.key, func() error { return nil })
 }
 
 // Advisory locks have neither handover nor labels.

@@ -19,9 +19,10 @@ type RenewedLock struct {
 	client *locker.Client
 	opts   []locker.Option
 
-	mu   sync.Mutex
-	lock *locker.Lock
-	ttl  time.Duration
+	mu       sync.Mutex
+	lock     *locker.Lock
+	ttl      time.Duration
+	detached locker.Ticket // set if a change of the TTL has failed halfway
 }
 
 // AcquireRenewed is like [locker.Client.Acquire], but the lock expires after ttl unless it is renewed.
@@ -42,7 +43,8 @@ func (l *RenewedLock) options(ttl time.Duration) []locker.Option {
 // Renew keeps the lock for ttl, counted from the start of the call, less the Client's margin. If the error
 // matches [locker.ErrLost], the lock is gone. After any other, it keeps its previous deadline.
 //
-// A new ttl needs a backend with handover. In an outage, such a call can outlast ctx, and loses the lock.
+// A new ttl needs a backend with handover, and starts a maximum hold anew. It loses the lock in an outage,
+// during Shutdown, and if it does not suit the other options. Such a call can also outlast ctx.
 func (l *RenewedLock) Renew(ctx context.Context, ttl time.Duration) error {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -61,22 +63,29 @@ func (l *RenewedLock) changeTTL(ctx context.Context, ttl time.Duration) error {
 	if err := ctx.Err(); err != nil {
 		return err
 	}
-	ticket, err := l.lock.Detach(ctx, ttl)
+	if ttl < locker.MinTTL || ttl > locker.MaxTTL {
+		return fmt.Errorf("invalid TTL %v", ttl)
+	}
+	ticket, err := l.lock.Detach(ctx, l.ttl) // if Attach fails, the key is kept as after any other renewal
 	if err != nil {
 		return err
 	}
-	// Attach inherits no option. To give up here would lose the lock.
+	// Attach does not inherit the lock's options. To give up here would lose the lock.
 	lock, err := l.client.Attach(context.WithoutCancel(ctx), ticket, l.options(ttl)...)
 	if err != nil {
+		l.detached = ticket
 		return err
 	}
 	l.lock, l.ttl = lock, ttl
 	return nil
 }
 
-// Release is like [locker.Lock.Release].
+// Release frees the key. After an error, the key is free once the TTL has passed.
 func (l *RenewedLock) Release(ctx context.Context) error {
 	l.mu.Lock()
 	defer l.mu.Unlock()
+	if l.detached != "" {
+		return l.client.Break(ctx, l.detached.Key(), l.detached.Token())
+	}
 	return l.lock.Release(ctx)
 }

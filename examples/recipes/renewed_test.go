@@ -67,7 +67,7 @@ func TestRenewedLockUnderFaults(t *testing.T) {
 // The former holder can neither renew nor release the lock of a waiter in its process.
 func loseRenewedLock(f fleet, acquire acquireRenewed) error {
 	ctx, p := f.t.Context(), f.start()
-	former, err := acquire(ctx, p.Client, f.key, fleetTTL)
+	former, err := acquire(ctx, p.Client, f.key, time.Minute)
 	must(f.t, err)
 	waiter := make(chan renewedLock, 1)
 	go func() {
@@ -77,20 +77,23 @@ func loseRenewedLock(f fleet, acquire acquireRenewed) error {
 	}()
 	f.revoke()
 	next := servertest.Receive(f.t, waiter)
-	wantIs(f.t, former.Renew(ctx, fleetTTL), locker.ErrLost)
+	wantIs(f.t, former.Renew(ctx, time.Minute), locker.ErrLost)
 	wantIs(f.t, former.Renew(ctx, time.Hour), locker.ErrLost)
 	wantIs(f.t, former.Release(ctx), locker.ErrLost)
 	return errors.Join(next.Renew(ctx, time.Minute), next.Release(ctx))
 }
 
+// leaderTTL leaves the elector over a second to stop before its lock expires.
+const leaderTTL = 2 * fleetTTL
+
 // lead renews as client-go's elector does, whose periods are 2 s and 10 s for a lease of 15 s. It returns when
 // the elector would stop leading.
 func lead(ctx context.Context, lock renewedLock) {
-	const retryPeriod, renewDeadline = fleetTTL * 2 / 15, fleetTTL * 10 / 15
+	const retryPeriod, renewDeadline = leaderTTL * 2 / 15, leaderTTL * 10 / 15
 	renew := func() bool {
 		ctx, cancel := context.WithTimeout(ctx, renewDeadline)
 		defer cancel()
-		for lock.Renew(ctx, fleetTTL) != nil {
+		for lock.Renew(ctx, leaderTTL) != nil {
 			select {
 			case <-time.After(retryPeriod):
 			case <-ctx.Done():
@@ -106,14 +109,14 @@ func lead(ctx context.Context, lock renewedLock) {
 
 func partitionLeader(f fleet, acquire acquireRenewed) error {
 	ctx, p, rival := f.t.Context(), f.start(), f.start()
-	lock, err := acquire(ctx, p.Client, f.key, fleetTTL)
+	lock, err := acquire(ctx, p.Client, f.key, leaderTTL)
 	must(f.t, err)
 	leading, resign := context.WithCancel(ctx)
 	go func() {
 		defer resign()
 		lead(ctx, lock)
 	}()
-	wantIs(f.t, rival.Do(ctx, f.key, nothing, locker.WithWait(2*fleetTTL)), locker.ErrHeld)
+	wantIs(f.t, rival.Do(ctx, f.key, nothing, locker.WithWait(leaderTTL+time.Second)), locker.ErrHeld)
 	p.network.Cut()
 	return rival.Do(ctx, f.key, func(context.Context, *locker.Lock) error {
 		if leading.Err() == nil {
@@ -142,10 +145,11 @@ func hangAfterNewTTL(f fleet, acquire acquireRenewed) error {
 	lock, err := acquire(f.t.Context(), f.start().Client, f.key, time.Hour)
 	must(f.t, err)
 	before := f.holder().Token
-	must(f.t, lock.Renew(f.t.Context(), fleetTTL))
+	must(f.t, lock.Renew(f.t.Context(), time.Minute))
 	if after := f.holder().Token; after != before {
 		f.t.Errorf("the token has changed from %d to %d", before, after)
 	}
+	must(f.t, lock.Renew(f.t.Context(), fleetTTL))
 	return f.awaitExpiry()
 }
 
@@ -179,4 +183,48 @@ func TestRenewSaysWhetherTheLockIsKept(t *testing.T) {
 		store.SetAvailable(false)
 		wantIs(t, lock.Renew(ctx, time.Minute), locker.ErrLost)
 	})
+}
+
+func TestReleaseAfterAFailedChangeOfTTL(t *testing.T) {
+	faketime.Test(t, func(t *testing.T) {
+		ctx, store := t.Context(), membackend.NewStore()
+		lock, err := recipes.AcquireRenewed(ctx, newClient(t, store), "key", time.Minute, locker.WithMargin(5*time.Second))
+		must(t, err)
+		wantIs(t, lock.Renew(ctx, time.Second), locker.ErrLost)
+		if held := store.Holdings(); len(held) != 1 || held[0].Remaining != time.Minute {
+			t.Errorf("the server has %+v, want the key for its previous TTL", held)
+		}
+		must(t, lock.Release(ctx))
+		if held := store.Holdings(); len(held) > 0 {
+			t.Errorf("after Release, the server has %+v", held)
+		}
+	})
+}
+
+// The manual says to pass Attach what is left of a maximum hold.
+func TestMaxHoldAfterANewTTL(t *testing.T) {
+	for name, c := range map[string]struct {
+		again []locker.Option
+		ends  bool
+	}{
+		"passed again": {[]locker.Option{locker.WithMaxHold(20 * time.Second)}, true},
+		"left out":     {nil, false},
+	} {
+		t.Run(name, func(t *testing.T) {
+			faketime.Test(t, func(t *testing.T) {
+				ctx, client := t.Context(), newClient(t, membackend.NewStore())
+				lock, err := client.Acquire(ctx, "key", locker.WithMaxHold(time.Minute))
+				must(t, err)
+				time.Sleep(40 * time.Second)
+				ticket, err := lock.Detach(ctx, time.Minute)
+				must(t, err)
+				lock, err = client.Attach(ctx, ticket, append(c.again, locker.WithTTL(30*time.Second))...)
+				must(t, err)
+				time.Sleep(21 * time.Second)
+				if ended := lock.Err() != nil; ended != c.ends {
+					t.Errorf("after the maximum hold, the lock's error is %v", lock.Err())
+				}
+			})
+		})
+	}
 }

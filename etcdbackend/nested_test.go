@@ -63,10 +63,11 @@ func TestOldAndNewMembersRefuseAlike(t *testing.T) {
 		if changesData := current.WritePermission; changesData && old != current {
 			t.Errorf("an old member checks %+v, and a new one %+v, in %v", old, current, txn)
 		}
-		if isSharedJoin(txn) {
+		err := send(ctx)
+		if isSharedJoin(txn) && err == nil {
 			sharedJoin.Store(true)
 		}
-		return send(ctx)
+		return err
 	})
 	f := shared(t)
 	client := f.client(inspect)
@@ -79,7 +80,7 @@ func TestOldAndNewMembersRefuseAlike(t *testing.T) {
 	concurrently(t, len(leases), func(i int) error { return busy.Release(t.Context(), leases[i]) })
 	must(t, servertest.Receive(t, queued))
 	if !sharedJoin.Load() {
-		t.Error("no join was shared")
+		t.Error("no shared join has succeeded")
 	}
 }
 

@@ -52,6 +52,27 @@ func mostCommon[T cmp.Ordered](states []*reply, field func(*reply) T) (best T, c
 
 func (r *reply) holder() string { return r.ID }
 
+func (r *reply) token() uint64 { return r.Token }
+
+// mayBeFormer reports whether a token among one holder's votes may be that of a former holder. A server
+// that has missed a grant counts on from an older token, so it can repeat the one that it missed.
+func (g *Group) mayBeFormer(token uint64, votes []*reply) bool {
+	if own, count := mostCommon(votes, (*reply).token); count >= g.quorum {
+		return token < own
+	}
+	// Some votes are missing. The holder's token is among the rest, so it is at most the greatest. A
+	// smaller one is trusted only if it was not counted, but is the time that the holder has proposed.
+	fromTheClock := slices.ContainsFunc(votes, func(r *reply) bool {
+		proposed, _ := script.SplitLabel(r.Label)
+		return token == uint64(proposed) && proposed <= r.Now
+	})
+	return token < greatestToken(votes) && !fromTheClock
+}
+
+func greatestToken(votes []*reply) uint64 {
+	return slices.MaxFunc(votes, func(a, b *reply) int { return cmp.Compare(a.Token, b.Token) }).Token
+}
+
 // Inspect returns what a majority of the servers report.
 func (g *Group) Inspect(ctx context.Context, key string) (locker.Holding, error) {
 	states, err := g.inspect(ctx, key, nil)
@@ -71,7 +92,10 @@ func (g *Group) Inspect(ctx context.Context, key string) (locker.Holding, error)
 	h.Holder = label
 	h.Since = time.UnixMicro(int64(attempt))
 	h.Remaining = votes[g.quorum-1].Remaining // until fewer than a majority are left
-	h.Token, _ = mostCommon(votes, func(r *reply) uint64 { return r.Token })
+	h.Token, _ = mostCommon(votes, (*reply).token)
+	if g.mayBeFormer(h.Token, votes) {
+		h.Token = greatestToken(votes)
+	}
 	return h, nil
 }
 
@@ -93,13 +117,16 @@ func (g *Group) isLost(ctx context.Context, s *server, key, id string) (bool, er
 // Break revokes a grant. It goes by the holder's ID, because a minority may have other tokens.
 func (g *Group) Break(ctx context.Context, held locker.Holding) error {
 	id, count := "", 0
-	_, err := g.inspect(ctx, held.Key, func(states []*reply) bool {
+	states, err := g.inspect(ctx, held.Key, func(states []*reply) bool {
 		withToken := filter(states, func(r *reply) bool { return r.Token == held.Token })
 		id, count = mostCommon(withToken, (*reply).holder)
 		return count >= g.quorum
 	})
 	if err != nil || id == "" {
 		return cmp.Or(err, locker.ErrLost)
+	}
+	if votes := filter(states, func(r *reply) bool { return r.ID == id }); g.mayBeFormer(held.Token, votes) {
+		return locker.ErrLost
 	}
 	rd := g.broadcast(ctx, g.Store.Break(held.Key, id, 0))
 	replied, broken := 0, 0

@@ -15,11 +15,10 @@ import (
 	"github.com/locker/locker/redisbackend/internal/transport"
 )
 
-// claimWithoutVotes returns a claim of the key "k" on three servers that are not quarantined for it.
-func claimWithoutVotes(t *testing.T) *Claim {
+func newGroup(t *testing.T, members []*servertest.Server) *Group {
 	t.Helper()
 	var configs []transport.Config
-	for _, m := range servertest.RedisServers(t, 3).Members {
+	for _, m := range members {
 		configs = append(configs, transport.Config{Redis: redis.Options{Addr: m.Addr}})
 	}
 	store, err := script.NewStore("", time.Minute)
@@ -32,6 +31,13 @@ func claimWithoutVotes(t *testing.T) *Claim {
 		g.Close()
 		gate.Wait()
 	})
+	return g
+}
+
+// claimWithoutVotes returns a claim of the key "k" on three servers that are not quarantined for it.
+func claimWithoutVotes(t *testing.T) *Claim {
+	t.Helper()
+	g := newGroup(t, servertest.RedisServers(t, 3).Members)
 	return &Claim{group: g, vote: script.Vote{Request: locker.Request{Key: "k", ID: "A", TTL: time.Minute}}}
 }
 

@@ -191,11 +191,12 @@ func breaks(t *trial) {
 	if err := breaking(key, lock.Token()); err != nil {
 		t.Fatalf(Liveness, "Break with the holder's token: %v", err)
 	}
-	told := time.Now().Add(t.soon()) // Break may first give the holder time to respond
+	broken := time.Now()
+	told := broken.Add(t.soon()) // Break may first give the holder time to respond
 	if !t.caps.ReportsLoss {
 		told = told.Add(t.TTL / 3) // at the next renewal
 	}
-	if reason := t.endsBy(lock, told); reason != locker.ReasonTaken && reason != locker.ReasonDisconnected {
+	if reason := t.endsUnrenewed(lock, broken, told); reason != locker.ReasonTaken && reason != locker.ReasonDisconnected {
 		t.Errorf(Liveness, "the lock ended with reason %q after Break, want taken or disconnected", reason)
 	}
 	next := receive(t, granted, max(t.caps.Fallback+t.slack, t.freed()), "a waiter gets the key after Break").lease

@@ -38,6 +38,9 @@ type groupFault struct {
 	forgetsCutOff     bool // or isolated
 	extendsAlone      bool // an isolated leader keeps renewing leases
 	servesAlone       bool // a minority grants locks
+	countsReplies     bool // the members that are up count as all, and go on with their locks
+	renewsAlone       bool // one member's reply renews a lease
+	batchRenewsAlone  bool // the same, but only in ExtendBatch
 }
 
 func newGroup(broken groupFault) *group {
@@ -132,7 +135,7 @@ func (g *group) serving() (*membackend.Store, error) {
 	switch {
 	case stuck:
 		return nil, errNoAnswer
-	case up >= 2:
+	case up >= 2, g.broken.countsReplies:
 		return g.store, nil
 	case g.broken.servesAlone:
 		return g.minor, nil
@@ -166,6 +169,9 @@ func (c *groupClient) Extend(ctx context.Context, lease locker.Lease) (locker.Le
 		lease.Start = time.Now()
 		return lease, nil
 	}
+	if c.group.broken.renewsAlone {
+		return c.group.store.Locker().Extend(ctx, lease)
+	}
 	store, err := c.group.serving()
 	if err == nil && store == c.group.minor {
 		err = errNoMajority
@@ -174,6 +180,21 @@ func (c *groupClient) Extend(ctx context.Context, lease locker.Lease) (locker.Le
 		return lease, &locker.Error{Op: "extend", Key: lease.Key, Backend: c.name, Err: err}
 	}
 	return store.Locker().Extend(ctx, lease)
+}
+
+func (c *groupClient) BatchLimit(l locker.Locker) int {
+	if l != c || !c.group.broken.batchRenewsAlone {
+		return 0
+	}
+	return 10
+}
+
+func (c *groupClient) ExtendBatch(ctx context.Context, leases []locker.Lease) []locker.ExtendResult {
+	results := make([]locker.ExtendResult, len(leases))
+	for i, lease := range leases {
+		results[i].Lease, results[i].Err = c.group.store.Locker().Extend(ctx, lease)
+	}
+	return results
 }
 
 func (c *groupClient) Release(ctx context.Context, lease locker.Lease) error {

@@ -3,7 +3,7 @@ package checks
 import (
 	"context"
 	"errors"
-	"sync"
+	"runtime/pprof"
 	"time"
 
 	"github.com/locker/locker"
@@ -69,6 +69,8 @@ func (t *trial) members() *members {
 	t.cleanup(func() {
 		ctx, cancel := context.WithTimeout(context.WithoutCancel(t.ctx), 300*t.slack)
 		defer cancel()
+		pprof.SetGoroutineLabels(context.Background()) // as in outside
+		defer pprof.SetGoroutineLabels(t.ctx)
 		for i := range m.paused {
 			if err := t.Cluster.Members[i].Resume(ctx); err != nil {
 				t.Errorf(Hygiene, "the harness cannot resume member %d: %v", i, err)
@@ -157,7 +159,7 @@ func (t *trial) staysInService(lock *watched, spy *spy, client *locker.Client, o
 			t.Errorf(Liveness, "Acquire and Release took %v while a majority was up", took)
 		}
 		if err := lock.Err(); err != nil {
-			t.Fatalf(Liveness, "the lock was lost while a majority was up: %v", err)
+			t.Fatalf(Liveness, "the lock was lost while a majority was up: %v%s", err, t.copyAdvice())
 		}
 	}
 	if lock.Token() != token {
@@ -166,6 +168,14 @@ func (t *trial) staysInService(lock *watched, spy *spy, client *locker.Client, o
 	if renewals = spy.renewals.Load() - renewals; renewals < 3 {
 		t.Errorf(Liveness, "%d renewals in two TTLs, want at least 3", renewals)
 	}
+}
+
+// copyAdvice names the usual reason for which a leaderless cluster loses a lock when a second member fails.
+func (t *trial) copyAdvice() string {
+	if !t.Cluster.independent() {
+		return ""
+	}
+	return " (a member that was away no longer has the lease: while that is valid, Extend must copy it there)"
 }
 
 func memberDown(t *trial) {
@@ -341,51 +351,6 @@ func (t *trial) evictedByFailover(observer locker.Locker, locks []*watched) {
 		}
 	}
 	t.Logf("%d of %d locks were revoked when the leader was paused and resumed", n, len(locks))
-}
-
-func majorityDown(t *trial) {
-	m := t.members()
-	observer, _ := t.open()
-	client, _ := t.client()
-	lock := t.hold(client, t.key(""))
-	t.pass(t.TTL / 3)
-	all := m.others()
-	most := all[:len(t.Cluster.Members)/2+1]
-	for _, i := range most {
-		m.kill(i)
-	}
-	for lock.Err() == nil {
-		ctx, cancel := t.timeout(t.TTL / 10)
-		if lease, err := observer.Acquire(ctx, t.request(lock.Key(), noWait)); err == nil {
-			t.Fatalf(Exclusion, "a minority granted token %d, %v before the holder's deadline",
-				lease.Token, time.Until(lock.Deadline()))
-		}
-		cancel()
-		t.pass(t.TTL / 50)
-	}
-	if reason := t.endsAtDeadline(lock); reason != locker.ReasonExpired {
-		t.Errorf(Liveness, "the lock ended with reason %q, want %q", reason, locker.ReasonExpired)
-	}
-	ctx, cancel := t.timeout(t.TTL / 4)
-	defer cancel()
-	if lease, err := observer.Acquire(ctx, t.request(t.key("free"), noWait)); err == nil {
-		t.Errorf(Exclusion, "a minority granted a free key with token %d", lease.Token)
-	}
-
-	// A member's Start may block until a majority is up, so start them together. Wait for all of
-	// them, because the end of the check would cancel the rest.
-	var started sync.WaitGroup
-	for _, i := range most[1:] {
-		started.Go(func() { t.outside("Start of a member", t.Cluster.Members[i].Start) })
-		delete(m.down, i)
-	}
-	defer started.Wait()
-	m.start(most[0])
-	next, granted := t.takeOverAnyway(observer, lock, time.Now().Add(t.freedByNext()))
-	t.reportedLost(lock, granted)
-	if next.Token <= lock.Token() {
-		t.Errorf(Fencing, "token %d is not greater than the lost token %d", next.Token, lock.Token())
-	}
 }
 
 // takeOverAnyway is takeOver during a failover, when calls may fail.

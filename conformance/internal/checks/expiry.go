@@ -289,7 +289,8 @@ func earlyWarning(t *trial) {
 	t.eventually(t.TTL/3+t.slack, "the lock is renewed after the first outage", func() bool { return spy.renewals.Load() > renewals })
 
 	net.Cut()
-	t.endsBy(lock, time.Now().Add(t.TTL+t.caps.Granularity+t.slack))
+	cut := time.Now()
+	t.endsUnrenewed(lock, cut, cut.Add(t.TTL+t.caps.Granularity+t.slack))
 	if n := warnings.Load(); n != 2 {
 		t.Errorf(Liveness, "%d warnings in two outages, want 2", n)
 	}

@@ -30,9 +30,10 @@ var fencingChecks = []check{
 		run:        tokenSurvivesCrash,
 	},
 	{
-		name:   "token-range",
-		clause: "A token is at most 2^53, and every method preserves it exactly.",
-		run:    tokenRange,
+		name: "token-range",
+		clause: "A token is at most 2^53, and every method preserves it exactly. In a leaderless cluster, it " +
+			"increases whichever majority grants it.",
+		run: tokenRange,
 	},
 	{
 		name:   "no-leftovers",
@@ -271,6 +272,9 @@ func tokenRange(t *trial) {
 		}
 		t.listed(observer, lease)
 		t.release(l, lease)
+	}
+	if t.Cluster.independent() {
+		t.eachMemberMissesAGrant(seen)
 	}
 
 	breaker, ok := locker.As[locker.Breaker](observer)

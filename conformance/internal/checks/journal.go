@@ -31,7 +31,8 @@ type keyRecord struct {
 	entries []entry
 	pending map[*entry]bool
 	live    liveRequests
-	refused bool // the last Acquire has returned ErrHeld
+	refused bool         // the last Acquire has returned ErrHeld
+	renewed locker.Lease // the result of the renewal with the latest Start
 
 	// Only grants that were still valid when Acquire returned them count.
 	holders     map[string]holder // by ID: the last writer or the readers, until released or revoked
@@ -108,6 +109,9 @@ func (j *journal) end(e *entry, key, id string, lease locker.Lease, err error) {
 		j.judgeKept(key, e)
 		k.holders[id], k.writerID, k.last = holder{lease: lease, client: e.client, since: e.at}, id, e.client
 	case err == nil && e.what == methodExtend:
+		if lease.Start.After(k.renewed.Start) {
+			k.renewed = lease
+		}
 		if h, ok := k.holders[id]; !ok {
 			j.judgeKept(key, e)
 		} else if lease.Start.After(h.lease.Start) {
@@ -215,6 +219,14 @@ func (j *journal) proven(key string) Class {
 	j.mu.Lock()
 	defer j.mu.Unlock()
 	return j.record(key).violation
+}
+
+// renewedSince reports whether a renewal of a grant has succeeded that began after the given time.
+func (j *journal) renewedSince(key string, token uint64, since time.Time) bool {
+	j.mu.Lock()
+	defer j.mu.Unlock()
+	renewed := j.record(key).renewed
+	return renewed.Token == token && renewed.Start.After(since)
 }
 
 // worstKey returns the key with the worst proven violation and its class, or else Liveness.

@@ -150,7 +150,8 @@ func (t *trial) evict(evictions ...eviction) {
 			t.expire(spy.lease(lock.Key()))
 		}
 
-		told := time.Now().Add(t.soon())
+		revoked := time.Now()
+		told := revoked.Add(t.soon())
 		if !t.caps.ReportsLoss {
 			told = told.Add(t.TTL / 3) // at the next renewal
 		}
@@ -163,7 +164,7 @@ func (t *trial) evict(evictions ...eviction) {
 			case e.reset: // the holder may need a request to notice, and a new connection to confirm
 				reason, reasons = t.endsBy(lock, lock.Deadline().Add(t.slack)), append(reasons, locker.ReasonExpired)
 			default:
-				reason = t.endsBy(lock, told)
+				reason = t.endsUnrenewed(lock, revoked, told)
 			}
 			if !slices.Contains(reasons, reason) {
 				t.Errorf(Liveness, "%s: the lock ended with reason %q, want one of %v", e.name, reason, reasons)

@@ -139,11 +139,22 @@ func (t *trial) endsBy(lock *watched, then time.Time) locker.Reason {
 	return t.loss(lock.Err()).Reason
 }
 
-// endsAtDeadline is endsBy for a lock that can no longer be renewed. A renewal that has just
-// returned may still move the deadline once.
+// endsUnrenewed is endsBy for a lock that no server could renew after the time since. If a renewal
+// has kept it all the same, the holder is not just late: it may share the key with another.
+func (t *trial) endsUnrenewed(lock *watched, since, then time.Time) locker.Reason {
+	ended := t.wait(lock.ended, time.Until(then))
+	if !ended && t.journal.renewedSince(lock.Key(), lock.Token(), since) {
+		t.Fatalf(Exclusion, "lock %q is still being renewed, although the server has lost it or cannot be reached", lock.Key())
+	}
+	return t.endsBy(lock, then)
+}
+
+// endsAtDeadline is endsUnrenewed for a lock that can no longer be renewed from now on. A renewal
+// that has just returned may still move the deadline once.
 func (t *trial) endsAtDeadline(lock *watched) locker.Reason {
+	since := time.Now()
 	t.wait(lock.ended, time.Until(lock.Deadline()))
-	return t.endsBy(lock, lock.Deadline().Add(t.slack))
+	return t.endsUnrenewed(lock, since, lock.Deadline().Add(t.slack))
 }
 
 // loss returns the *LostError in err, or ends the check.

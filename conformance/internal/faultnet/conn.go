@@ -29,7 +29,7 @@ type conn struct {
 	unanswered bool  // the server has received them and not replied
 	silent     bool  // the server has closed the connection
 	replied    bool  // the server has sent something since Land
-	silenced   bool  // by Silence, until Heal
+	silenced   bool  // by Silence or SilenceServer, until Heal
 	stranded   bool  // by Strand
 	forgotten  bool  // by Forget
 	swallow    chan struct{}
@@ -58,9 +58,11 @@ func (n *Network) Connect(real net.Conn) (net.Conn, error) {
 		return nil, &net.OpError{Op: "dial", Net: real.RemoteAddr().Network(), Addr: real.RemoteAddr(), Err: net.ErrClosed}
 	}
 	c := &conn{net: n, real: real, changed: sync.NewCond(&n.mu), pumps: 2}
+	server := real.RemoteAddr().String()
+	c.silenced = n.faults.silentServers[server]
 	n.conns[c] = true
 	n.stats.Dials++
-	n.servers[real.RemoteAddr().String()] = true
+	n.servers[server] = true
 	n.started.Go(c.pumpUp)
 	n.started.Go(c.pumpDown)
 	return c, nil

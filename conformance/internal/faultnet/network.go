@@ -49,6 +49,7 @@ type faults struct {
 	overtaking      bool  // held applies only to the requests up to lastHeld
 	lastHeld        int64 // a flight's seq
 	cutLabels       map[string]bool
+	silentServers   map[string]bool // by address
 	up, down        time.Duration
 }
 
@@ -189,6 +190,21 @@ func (n *Network) Silence() {
 	defer n.mu.Unlock()
 	for c := range n.conns {
 		c.silenced = true
+	}
+}
+
+// SilenceServer stops all traffic with one server, also on new connections. The argument counts the
+// servers that the client has connected to, in the order of their addresses.
+func (n *Network) SilenceServer(i int) {
+	n.report("one server goes silent")
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	server := slices.Sorted(maps.Keys(n.servers))[i]
+	n.faults.silentServers = map[string]bool{server: true}
+	for c := range n.conns {
+		if c.real.RemoteAddr().String() == server {
+			c.silenced = true
+		}
 	}
 }
 

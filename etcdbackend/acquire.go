@@ -112,19 +112,19 @@ func (b *Backend) leaseTTL(ttl time.Duration) time.Duration {
 	return max(roundedUp, b.minTTL)
 }
 
-// assign gives r a lease and the ticket that goes with it.
+// assign gives r a lease and the entry that goes with it.
 func (b *Backend) assign(r *request, l *lease.Lease) {
 	r.lease = l
-	r.ticket = b.queues.NewTicket(r.Key, r.Shared, l.ID, queue.Value{ID: r.ID, Holder: r.Holder, Owner: b.id})
+	r.entry = b.queues.NewOwnEntry(r.Key, r.Shared, l.ID, queue.Value{ID: r.ID, Holder: r.Holder, Owner: b.id})
 }
 
 // join adds r to the queue and, in the same round trip, restores a reused lease's full TTL.
 func (b *Backend) join(ctx context.Context, r *request, noWait bool) (queue.Position, error) {
 	if r.lease.Fresh() {
-		return b.queues.Join(ctx, r.ticket, noWait)
+		return b.queues.Join(ctx, r.entry, noWait)
 	}
 	renewal := b.leases.Refresh(ctx, r.lease)
-	pos, err := b.queues.Join(ctx, r.ticket, noWait)
+	pos, err := b.queues.Join(ctx, r.entry, noWait)
 	if err == nil && pos.Granted() {
 		err = b.confirm(ctx, r, renewal, pos.Term)
 	}
@@ -135,7 +135,7 @@ func (b *Backend) join(ctx context.Context, r *request, noWait bool) (queue.Posi
 func (b *Backend) rejoin(ctx context.Context, r *request, noWait bool) (queue.Position, error) {
 	l, err := b.leases.Grant(ctx, r.lease.TTL)
 	if err != nil {
-		if !r.ticket.JoinSent() { // the request ends here, and its lease must not be reused
+		if !r.entry.JoinSent() { // the request ends here, and its lease must not be reused
 			b.leases.Discard(r.lease)
 		}
 		return queue.Position{}, err

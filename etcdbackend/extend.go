@@ -106,7 +106,7 @@ func (b *Backend) renew(ctx context.Context, requests ...*request) []error {
 	entries := make([]*queue.Entry, len(requests))
 	for i, r := range requests {
 		leases[i] = r.lease
-		entries[i] = &r.ticket.Entry
+		entries[i] = &r.entry.Entry
 	}
 	began := time.Now()
 	renewal := b.leases.Renew(ctx, leases...)

@@ -5,13 +5,13 @@ import (
 
 	"github.com/locker/locker"
 	"github.com/locker/locker/etcdbackend/internal/lease"
+	"github.com/locker/locker/internal/backend"
 )
 
 // Release implements [locker.Locker].
 func (b *Backend) Release(ctx context.Context, held locker.Lease) error {
 	return b.do(ctx, "release", held.Key, func(ctx context.Context) error {
-		withdrawal := held.Token == 0 && held.State == nil // of an Acquire that has failed
-		if withdrawal {
+		if backend.IsWithdrawal(held) {
 			return b.withdraw(ctx, held.ID)
 		}
 		r, err := b.requestOf(held)
@@ -50,7 +50,7 @@ func (b *Backend) remove(ctx context.Context, r *request) error {
 	if !r.revoking { // no delete has been sent yet
 		r.lostBeforeRelease = r.ended.Load()
 	}
-	removed, err := b.queues.Remove(ctx, r.ticket)
+	removed, err := b.queues.Remove(ctx, r.entry)
 	if err != nil {
 		b.leases.Discard(r.lease) // the revocation frees the lock even if the caller does not try again
 		r.revoking = true
@@ -65,7 +65,7 @@ func (b *Backend) remove(ctx context.Context, r *request) error {
 	if r.lease.WithinTTL() {
 		b.leases.Discard(r.lease)
 	}
-	triedBefore := r.revoking || r.ticket.RemoveRepeated()
+	triedBefore := r.revoking || r.entry.RemoveRepeated()
 	if triedBefore && !r.lostBeforeRelease && r.lease.WithinTTL() {
 		r.state = stateRemoved // it cannot have expired yet, so an earlier request deleted it
 	} else {
@@ -77,7 +77,7 @@ func (b *Backend) remove(ctx context.Context, r *request) error {
 // recycle finishes a request that has no entry, and hands its lease on if that is safe.
 func (b *Backend) recycle(ctx context.Context, r *request) error {
 	r.state = stateRemoved
-	if r.ticket.JoinRepeated() { // a delayed copy could create the entry again while the lease exists
+	if r.entry.JoinRepeated() { // a delayed copy could create the entry again while the lease exists
 		if err := b.leases.Revoke(ctx, r.lease); err != nil {
 			return err
 		}

@@ -26,7 +26,7 @@ func (b *Backend) revoke(ctx context.Context, e queue.Entry, r *request) error {
 		if err := b.seize(ctx, e, r); err != nil {
 			return err
 		}
-		e = r.ticket.Entry
+		e = r.entry.Entry
 	}
 	if err := b.replaceLease(ctx, r, r.TTL); err != nil {
 		return err

@@ -101,7 +101,7 @@ var errNotMoved = backend.Unavailable(errors.New("the new lease keeps ending bef
 // takeEntry moves the entry to a lease with the settings of r. Only a read shows that the entry is gone:
 // a move also fails if that of an earlier call arrives first, or if the new lease has expired.
 func (b *Backend) takeEntry(ctx context.Context, from locker.Lease, r *request) error {
-	usable := r.lease != nil && r.lease.TTL == b.leaseTTL(r.TTL) && r.ticket.Holder == r.Holder
+	usable := r.lease != nil && r.lease.TTL == b.leaseTTL(r.TTL) && r.entry.Holder == r.Holder
 	for range maxMoves {
 		e, err := b.transferable(ctx, from, r.ID)
 		if err != nil {
@@ -169,11 +169,11 @@ func (b *Backend) move(ctx context.Context, e queue.Entry, r *request, usable bo
 	return nil
 }
 
-// prepareMove notes that e is about to move to the lease of r, and returns the new ticket of r.
-func (b *Backend) prepareMove(e queue.Entry, r *request) *queue.Ticket {
-	r.ticket = b.queues.Successor(e, r.lease.ID, queue.Value{ID: r.ID, Holder: r.Holder, Owner: b.id})
+// prepareMove notes that e is about to move to the lease of r, and returns the new entry of r.
+func (b *Backend) prepareMove(e queue.Entry, r *request) *queue.OwnEntry {
+	r.entry = b.queues.Successor(e, r.lease.ID, queue.Value{ID: r.ID, Holder: r.Holder, Owner: b.id})
 	r.transfer.moveSent = true
-	return r.ticket
+	return r.entry
 }
 
 // discardSuperseded revokes the former leases of r in the background. The caller has locked r.

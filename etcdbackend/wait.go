@@ -67,7 +67,7 @@ func (b *Backend) wait(ctx context.Context, r *request, pos queue.Position) erro
 // advance follows the queue until the waiter is granted. It watches only the nearest entry that
 // excludes it, so a release wakes one writer, or the readers up to the next writer.
 func (w *waiter) advance(ctx context.Context) error {
-	b, ticket := w.backend, w.request.ticket
+	b, entry := w.backend, w.request.entry
 	unwatch := w.watchAhead(ctx)
 	defer func() { unwatch() }()
 	watchOwn := time.NewTimer(ownWatchDelay)
@@ -77,11 +77,11 @@ func (w *waiter) advance(ctx context.Context) error {
 		case <-ctx.Done():
 			return ctx.Err()
 		case <-watchOwn.C: // fires once
-			unwatchOwn := b.watcher.Deletion(ctx, ticket.Key, w.pos.Revision, w.moved, w.unsure)
+			unwatchOwn := b.watcher.Deletion(ctx, entry.Key, w.pos.Revision, w.moved, w.unsure)
 			defer unwatchOwn()
 			continue
 		case <-w.unsure:
-			moved, err := b.queues.Moved(ctx, ticket, &w.pos)
+			moved, err := b.queues.Moved(ctx, entry, &w.pos)
 			if err != nil {
 				return err
 			}
@@ -126,7 +126,7 @@ func (w *waiter) watchAhead(ctx context.Context) (stop func()) {
 func (w *waiter) promote(ctx context.Context) (queue.Position, error) {
 	b, r := w.backend, w.request
 	renewal := b.leases.Refresh(ctx, r.lease)
-	pos, err := b.queues.Promote(ctx, r.ticket)
+	pos, err := b.queues.Promote(ctx, r.entry)
 	if err == nil && pos.Granted() {
 		err = b.confirm(ctx, r, renewal, pos.Term)
 	}

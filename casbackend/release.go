@@ -13,7 +13,7 @@ import (
 func (b *Backend) Release(ctx context.Context, lease locker.Lease) error {
 	return b.call(ctx, "release", lease.Key, func(ctx context.Context) error {
 		b.finished.Add(lease.ID)
-		isWithdrawal := lease.Token == 0 && lease.State == nil // the caller never saw a grant
+		isWithdrawal := backend.IsWithdrawal(lease)
 		if isWithdrawal && b.isUndone(ctx, lease.ID) {
 			b.waiters.wake(lease.Key)
 			return nil

@@ -4,12 +4,13 @@ import (
 	"context"
 
 	"github.com/locker/locker"
+	"github.com/locker/locker/internal/backend"
 )
 
 // Release implements [locker.Locker].
 func (b *Backend) Release(ctx context.Context, lease locker.Lease) error {
 	return b.call(ctx, "release", lease.Key, func(ctx context.Context) error {
-		if lease.Token == 0 && lease.State == nil {
+		if backend.IsWithdrawal(lease) {
 			return b.withdraw(ctx, lease)
 		}
 		s, err := b.stateOf(lease)

@@ -61,7 +61,7 @@ var errForeignLease = errors.New("the lease was not granted by this store")
 
 // own rejects a lease from another store. A withdrawal has no State, and is always accepted.
 func (b *Backend) own(lease locker.Lease) error {
-	if lease.State == nil && lease.Token == 0 {
+	if backend.IsWithdrawal(lease) {
 		return nil
 	}
 	if g, ok := lease.State.(*grant); !ok || g.store != b.store {

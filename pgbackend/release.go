@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/locker/locker"
+	"github.com/locker/locker/internal/backend"
 	"github.com/locker/locker/internal/pace"
 	"github.com/locker/locker/pgbackend/internal/wire"
 )
@@ -17,8 +18,7 @@ const releaseRetry = 50 * time.Millisecond
 // Release implements [locker.Locker].
 func (b *Backend) Release(ctx context.Context, lease locker.Lease) error {
 	return b.call(ctx, "release", lease.Key, func(ctx context.Context) error {
-		isWithdrawal := lease.Token == 0 && lease.State == nil // the caller never saw a grant
-		if isWithdrawal {
+		if backend.IsWithdrawal(lease) {
 			return b.withdraw(ctx, lease)
 		}
 		g, err := b.grantOf(lease)

@@ -52,8 +52,7 @@ func (r *Redlock) Release(ctx context.Context, lease locker.Lease) error {
 // which undoes an Acquire that has failed.
 func (c *core) release(ctx context.Context, lease locker.Lease, free func(context.Context, *grant) error) error {
 	return c.run(ctx, "release", lease.Key, func(ctx context.Context) error {
-		withdrawal := lease.Token == 0 && lease.State == nil
-		if withdrawal {
+		if backend.IsWithdrawal(lease) {
 			if !isValid(lease.Key) { // Acquire has refused it, so there is nothing to undo
 				return nil
 			}

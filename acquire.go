@@ -330,7 +330,13 @@ func isPlainlyHeld(err error) bool {
 	return held || err == ErrHeld
 }
 
-// waitError makes the error of a failed wait match the reason why the wait ended.
+// waitError makes the error of a failed wait match the reason why the wait ended. It is the last of the
+// steps that explain a timeout:
+//
+//  1. awaitAdmission names a holder in this process, if the wait ended in the local queue.
+//  2. explainTimeout adds a recent sighting of another holder, unless a cause or an outage is known.
+//  3. lastOutage.explain adds a recent outage, if the error still names no cause.
+//  4. waitError adds the context's error, the operation and the key.
 func (c *Client) waitError(wait context.Context, key string, err error) error {
 	waitErr := wait.Err()
 	if errors.Is(waitErr, context.DeadlineExceeded) {

@@ -54,8 +54,8 @@ func TestRequestSaysWhatTheOptionsSay(t *testing.T) {
 func TestFailedAcquireIsWithdrawn(t *testing.T) {
 	for _, c := range []struct {
 		name     string
-		acquire  fate
-		releases []fate
+		acquire  fault
+		releases []fault
 		opts     []locker.Option
 		matches  []error
 		never    []error
@@ -65,14 +65,14 @@ func TestFailedAcquireIsWithdrawn(t *testing.T) {
 		{name: "answer lost", acquire: reset, tries: 1, never: []error{locker.ErrHeld}},
 		{
 			name: "answer lost, and that of its withdrawal too", acquire: reset,
-			releases: []fate{refused, reset}, tries: 3,
+			releases: []fault{refused, reset}, tries: 3,
 		},
 		{
 			name: "wait over", acquire: swallowed, opts: []locker.Option{locker.WithWait(time.Second)},
 			matches: []error{context.DeadlineExceeded}, tries: 1,
 		},
 		{
-			name: "answer after the deadline", acquire: deaf(0, trust), tries: 1,
+			name: "answer after the deadline", acquire: ignoresContext(0, validFor), tries: 1,
 			never: []error{locker.ErrLost, locker.ErrHeld},
 		},
 		{
@@ -133,13 +133,13 @@ func TestFailedAcquireIsWithdrawn(t *testing.T) {
 func TestLateGrantWithinTrustIsALock(t *testing.T) {
 	bubble(t, func(t *testing.T) {
 		s, c := setup(t)
-		s.on("acquire", always(travels(0, trust-1)))
+		s.on("acquire", always(travels(0, validFor-1)))
 		l := acquire(t, c)
 		if err := l.Err(); err != nil {
 			t.Error(err)
 		}
 		synctest.Wait()
-		equal(t, "renewed at once", s.moments("extend"), []time.Duration{trust - 1})
+		equal(t, "renewed at once", s.moments("extend"), []time.Duration{validFor - 1})
 	})
 }
 
@@ -362,7 +362,7 @@ func TestCloseWaitsForWhatTheClientStarted(t *testing.T) {
 					t.Error(err)
 				}
 				equal(t, "warned", warned, true)
-				equal(t, "closed at", s.now(), trust-time.Second+time.Minute)
+				equal(t, "closed at", s.now(), validFor-time.Second+time.Minute)
 			})
 		}
 		both.Wait()
@@ -457,7 +457,7 @@ func TestCloseAfterTheEndOfAMinimumHold(t *testing.T) {
 func TestCloseBetweenReleaseAndMinimumHold(t *testing.T) {
 	bubble(t, func(t *testing.T) {
 		s, c := setup(t, locker.WithMinHold(8*time.Second))
-		s.on("extend", always(deaf(0, time.Second)))
+		s.on("extend", always(ignoresContext(0, time.Second)))
 		l := acquire(t, c)
 		s.at(3 * time.Second)
 		synctest.Wait()

@@ -57,7 +57,7 @@ func TestNestedLeadSeesTheOuterLockExpireInASuspend(t *testing.T) {
 		c := newClient(t, n)
 		outer := acquire(t, c)
 		err := c.Lead(outer.Context(), "leader", func(ctx context.Context, term *locker.Lock) error {
-			n.suspend(trust)
+			n.suspend(validFor)
 			matches(t, term.Err(), nil)
 			matches(t, ctx.Err(), context.Canceled)
 			isLost(t, context.Cause(ctx), outer, locker.ReasonExpired)

@@ -68,8 +68,8 @@ func TestDo(t *testing.T) {
 			name: "server gone", lost: locker.ReasonExpired,
 			during: func(s *spy) { s.on("extend", always(hung)); s.on("release", always(hung)); s.at(2 * ttl) },
 		},
-		{name: "trust runs out", opts: []locker.Option{locker.WithoutHeartbeat()}, during: func(s *spy) { s.at(trust) }, lost: locker.ReasonExpired},
-		{name: "trust does not run out", opts: []locker.Option{locker.WithoutHeartbeat()}, during: func(s *spy) { s.at(trust - 1) }},
+		{name: "trust runs out", opts: []locker.Option{locker.WithoutHeartbeat()}, during: func(s *spy) { s.at(validFor) }, lost: locker.ReasonExpired},
+		{name: "trust does not run out", opts: []locker.Option{locker.WithoutHeartbeat()}, during: func(s *spy) { s.at(validFor - 1) }},
 		{
 			name: "held for too long", opts: []locker.Option{locker.WithMaxHold(ttl)}, work: errWork,
 			during: func(s *spy) { s.at(ttl) }, lost: locker.ReasonMaxHold,
@@ -200,13 +200,13 @@ func TestDoWaitsForWorkThatIgnoresTheLoss(t *testing.T) {
 		undo := &undone{}
 		err := c.Do(t.Context(), "k", func(ctx context.Context, l *locker.Lock) error {
 			<-ctx.Done()
-			equal(t, "told at", s.now(), trust)
+			equal(t, "told at", s.now(), validFor)
 			isLost(t, context.Cause(ctx), l, locker.ReasonExpired)
 			time.Sleep(time.Hour)
 			equal(t, "compensations before the work's end", len(undo.lost), 0)
 			return nil
 		}, undo.option())
-		if !errors.Is(err, locker.ErrLost) || len(undo.lost) != 1 || s.now() != time.Hour+trust {
+		if !errors.Is(err, locker.ErrLost) || len(undo.lost) != 1 || s.now() != time.Hour+validFor {
 			t.Errorf("%v at %v after %d compensations", err, s.now(), len(undo.lost))
 		}
 	})

@@ -137,7 +137,7 @@ func TestOneOfTwoOverlappingTriesRuns(t *testing.T) {
 		s := newSpy(t)
 		delays := map[string]time.Duration{"a x": 1, "b x": 2, "b y": 1, "a y": 2}
 		s.on("release", always(travels(time.Millisecond, 0)))
-		s.on("acquire", func(int) fate {
+		s.on("acquire", func(int) fault {
 			req := s.calls[len(s.calls)-1].req
 			return travels(delays[req.Holder+" "+req.Key], 0)
 		})

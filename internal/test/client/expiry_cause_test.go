@@ -19,7 +19,7 @@ import (
 )
 
 func TestExpirySaysWhy(t *testing.T) {
-	failsThenHangs := func(n int) fate {
+	failsThenHangs := func(n int) fault {
 		if n == 1 {
 			return refused
 		}
@@ -30,30 +30,30 @@ func TestExpirySaysWhy(t *testing.T) {
 		return locker.Lease{}, fmt.Errorf("%w: %w: connection refused", ctx.Err(), locker.ErrUnavailable)
 	}
 	for name, c := range map[string]struct {
-		fates     func(int) fate
+		faults    func(int) fault
 		opts      []locker.Option
 		suspendAt time.Duration
 		want      string // a regular expression
 	}{
-		"no reply": {fates: always(hung), want: `8.9s: renewals got no reply in the last 5.9s`},
-		"failed":   {fates: always(answers(locker.ErrUnavailable)), want: `8.9s: renewals failed; last error: server unavailable`},
+		"no reply": {faults: always(hung), want: `8.9s: renewals got no reply in the last 5.9s`},
+		"failed":   {faults: always(answers(locker.ErrUnavailable)), want: `8.9s: renewals failed; last error: server unavailable`},
 		"paused":   {suspendAt: time.Second, want: `1m1s: no renewal was sent in time; the process was paused or too busy for at least 1m0s`},
 		"not asked for": {
 			opts: []locker.Option{locker.WithoutHeartbeat()},
 			want: `8.9s: no renewal was asked for \(WithoutHeartbeat\)`,
 		},
-		"failed, and then no reply": {fates: failsThenHangs, want: `8.9s: renewals got no reply in the last 5.\ds; last error: connection refused`},
+		"failed, and then no reply": {faults: failsThenHangs, want: `8.9s: renewals got no reply in the last 5.\ds; last error: connection refused`},
 		"paused during a renewal": {
-			fates: always(hung), suspendAt: 4 * time.Second,
+			faults: always(hung), suspendAt: 4 * time.Second,
 			want: `1m4s: renewals got no reply in the last 1s; the process was paused or too busy for at least 1m0s`,
 		},
 		"paused in an outage": {
-			fates: always(awaitsConnection), suspendAt: 8 * time.Second,
+			faults: always(awaitsConnection), suspendAt: 8 * time.Second,
 			want: `1m8s: renewals got no reply in the last 5s; last error: server unavailable: connection refused; ` +
 				`the process was paused or too busy for at least 1m0s`,
 		},
 		"an earlier failure is forgotten": {
-			fates: first(refused), suspendAt: 5 * time.Second,
+			faults: first(refused), suspendAt: 5 * time.Second,
 			want: `1m1.\ds: no renewal was sent in time; the process was paused or too busy for at least 1m0s`,
 		},
 	} {
@@ -61,8 +61,8 @@ func TestExpirySaysWhy(t *testing.T) {
 			faketime.Test(t, func(t *testing.T) {
 				var log strings.Builder
 				s := &napping{spy: newSpy(t)}
-				if c.fates != nil {
-					s.on("extend", c.fates)
+				if c.faults != nil {
+					s.on("extend", c.faults)
 				}
 				client := newClient(t, s, locker.WithLogger(slog.New(slog.NewTextHandler(&log, nil))))
 				l := acquire(t, client, c.opts...)

@@ -13,16 +13,16 @@ import (
 )
 
 // unavailableFor is an outage that begins now. A call that meets it fails after the backend's timeout.
-func unavailableFor(outage, timeout time.Duration) func(int) fate {
+func unavailableFor(outage, timeout time.Duration) func(int) fault {
 	end := time.Now().Add(outage)
-	return always(func(ctx context.Context, ask func() (locker.Lease, error)) (locker.Lease, error) {
+	return always(func(ctx context.Context, send func() (locker.Lease, error)) (locker.Lease, error) {
 		if err := sleep(ctx, min(timeout, time.Until(end))); err != nil {
 			return locker.Lease{}, err
 		}
 		if time.Now().Before(end) {
 			return locker.Lease{}, locker.ErrUnavailable
 		}
-		return ask()
+		return send()
 	})
 }
 

@@ -41,7 +41,7 @@ func TestAttachUsesItsWholeWait(t *testing.T) {
 
 func TestReleaseWaitsLongerOnlyForASilentServer(t *testing.T) {
 	for name, test := range map[string]struct {
-		fate  fate
+		fault fault
 		opt   locker.Option
 		limit time.Duration
 	}{
@@ -52,7 +52,7 @@ func TestReleaseWaitsLongerOnlyForASilentServer(t *testing.T) {
 	} {
 		bubble(t, func(t *testing.T) {
 			s, c := setup(t, test.opt)
-			s.on("release", always(test.fate))
+			s.on("release", always(test.fault))
 			err := acquire(t, c).Release(t.Context())
 			if err == nil || s.now() > test.limit || s.now() < test.limit-time.Second {
 				t.Errorf("%s: got %v after %v, want an error after %v", name, err, s.now(), test.limit)
@@ -76,7 +76,7 @@ func TestFailedDetachFreesTheKeyAfterALongOutage(t *testing.T) {
 }
 
 func TestShutdownLetsAnAttachFinish(t *testing.T) {
-	for _, f := range []fate{travels(0, time.Second), swallowed} {
+	for _, f := range []fault{travels(0, time.Second), swallowed} {
 		bubble(t, func(t *testing.T) {
 			s, c := setupTransfers(t)
 			ticket := detach(t, acquire(t, c), time.Hour)
@@ -93,7 +93,7 @@ func TestShutdownLetsAnAttachFinish(t *testing.T) {
 }
 
 func TestShutdownStillEndsAnAttach(t *testing.T) {
-	for _, f := range []fate{hung, travels(0, time.Second)} {
+	for _, f := range []fault{hung, travels(0, time.Second)} {
 		for _, timeout := range seconds(0.5, 3, 20) {
 			bubble(t, func(t *testing.T) {
 				s, c := setupTransfers(t)

@@ -56,9 +56,9 @@ func TestHandover(t *testing.T) {
 		waiter := background(func() error {
 			return s.rival().Do(t.Context(), "k", func(context.Context, *locker.Lock) error { waiterGotIt.Store(true); return nil })
 		})
-		s.on("transfer", first(func(ctx context.Context, ask func() (locker.Lease, error)) (locker.Lease, error) {
+		s.on("transfer", first(func(ctx context.Context, send func() (locker.Lease, error)) (locker.Lease, error) {
 			matches(t, context.Cause(sent.Context()), locker.ErrReleased)
-			return ask()
+			return send()
 		}))
 		ticket := detach(t, sent, time.Hour)
 		matches(t, sent.Release(t.Context()), nil)
@@ -120,7 +120,7 @@ func TestTicketEnds(t *testing.T) {
 }
 
 func TestHandoverSurvivesLostReplies(t *testing.T) {
-	for name, f := range map[string]fate{"reset": reset, "swallowed": swallowed, "refused": refused} {
+	for name, f := range map[string]fault{"reset": reset, "swallowed": swallowed, "refused": refused} {
 		t.Run(name, func(t *testing.T) {
 			bubble(t, func(t *testing.T) {
 				s, c := setupTransfers(t)
@@ -158,7 +158,7 @@ func TestAttachResumesAfterAnOutage(t *testing.T) {
 }
 
 func TestFailedDetachFreesTheKey(t *testing.T) {
-	for name, f := range map[string]fate{"applied": swallowed, "not applied": hung} {
+	for name, f := range map[string]fault{"applied": swallowed, "not applied": hung} {
 		t.Run(name, func(t *testing.T) {
 			bubble(t, func(t *testing.T) {
 				s, c := setupTransfers(t)

@@ -116,9 +116,9 @@ func TestBatchesDoNotBypassWrappers(t *testing.T) {
 func TestExpiryDoesNotWaitForTheScheduler(t *testing.T) {
 	bubble(t, func(t *testing.T) {
 		s, c := setup(t)
-		s.on("extend", always(deaf(2*ttl, 0)))
+		s.on("extend", always(ignoresContext(2*ttl, 0)))
 		locks := acquireMany(t, c, 1000)
-		s.at(trust)
+		s.at(validFor)
 		synctest.Wait()
 		for _, l := range locks {
 			select {

@@ -17,11 +17,11 @@ func TestDeadlineCountsFromTheSend(t *testing.T) {
 		s.on("extend", always(travels(200*time.Millisecond, 300*time.Millisecond)))
 		l := acquire(t, c)
 		equal(t, "granted at", s.now(), 2*time.Second)
-		equal(t, "deadline", l.Deadline().Sub(s.made), trust)
+		equal(t, "deadline", l.Deadline().Sub(s.made), validFor)
 		s.at(3500 * time.Millisecond)
 		synctest.Wait()
 		equal(t, "extends", s.moments("extend"), seconds(3))
-		equal(t, "deadline of the renewal", l.Deadline().Sub(s.made), 3*time.Second+trust)
+		equal(t, "deadline of the renewal", l.Deadline().Sub(s.made), 3*time.Second+validFor)
 	})
 }
 
@@ -35,7 +35,7 @@ func TestDeadlineCountsFromTheGrantAfterAWait(t *testing.T) {
 		}
 		l := acquire(t, c)
 		equal(t, "granted at", s.now(), 40*time.Second)
-		equal(t, "deadline", l.Deadline().Sub(s.made), 40*time.Second+trust)
+		equal(t, "deadline", l.Deadline().Sub(s.made), 40*time.Second+validFor)
 		if l.Token() <= other.Token {
 			t.Errorf("token %d after %d", l.Token(), other.Token)
 		}
@@ -46,17 +46,17 @@ func TestDeadlineCountsFromTheGrantAfterAWait(t *testing.T) {
 func TestStartInTheFutureIsNotBelieved(t *testing.T) {
 	bubble(t, func(t *testing.T) {
 		s, c := setup(t)
-		wrong := func(ctx context.Context, ask func() (locker.Lease, error)) (locker.Lease, error) {
-			lease, err := travels(0, time.Second)(ctx, ask)
+		wrong := func(ctx context.Context, send func() (locker.Lease, error)) (locker.Lease, error) {
+			lease, err := travels(0, time.Second)(ctx, send)
 			lease.Start = lease.Start.Add(time.Hour)
 			return lease, err
 		}
 		s.on("acquire", always(wrong))
 		s.on("extend", always(wrong))
 		l := acquire(t, c)
-		equal(t, "deadline", l.Deadline().Sub(s.made), trust)
+		equal(t, "deadline", l.Deadline().Sub(s.made), validFor)
 		s.at(4*time.Second + 1)
-		equal(t, "deadline of the renewal", l.Deadline().Sub(s.made), 3*time.Second+trust)
+		equal(t, "deadline of the renewal", l.Deadline().Sub(s.made), 3*time.Second+validFor)
 	})
 }
 
@@ -66,14 +66,14 @@ func TestErrTurnsAtTheDeadline(t *testing.T) {
 		l := acquire(t, c)
 		bound, cancel := l.Bind(t.Context())
 		defer cancel()
-		s.at(trust - 1)
+		s.at(validFor - 1)
 		synctest.Wait()
 		for what, err := range map[string]error{"Lock": l.Err(), "Context": l.Context().Err(), "Bind": bound.Err()} {
 			if err != nil {
 				t.Errorf("%s.Err a nanosecond before the deadline: %v", what, err)
 			}
 		}
-		s.at(trust)
+		s.at(validFor)
 		isLost(t, l.Err(), l, locker.ReasonExpired)
 		synctest.Wait()
 		for what, ctx := range map[string]context.Context{"Context": l.Context(), "Bind": bound} {
@@ -95,7 +95,7 @@ func TestErrAfterASuspendNeedsNoGoroutine(t *testing.T) {
 		"Release":     func(l *locker.Lock, _ context.Context) error { return l.Release(context.Background()) },
 		"Extend":      func(l *locker.Lock, _ context.Context) error { return l.Extend(context.Background()) },
 	}
-	for name, ask := range asks {
+	for name, send := range asks {
 		t.Run(name, func(t *testing.T) {
 			bubble(t, func(t *testing.T) {
 				n := &napping{spy: newSpy(t)}
@@ -103,12 +103,12 @@ func TestErrAfterASuspendNeedsNoGoroutine(t *testing.T) {
 				bound, cancel := l.Bind(t.Context())
 				defer cancel()
 				n.at(time.Second)
-				n.suspend(trust - time.Second - 1)
+				n.suspend(validFor - time.Second - 1)
 				if err := l.Err(); err != nil {
 					t.Fatal("lost too early:", err)
 				}
 				n.suspend(1)
-				if ask(l, bound) == nil {
+				if send(l, bound) == nil {
 					t.Error("nil")
 				}
 				isLost(t, l.Err(), l, locker.ReasonExpired)
@@ -126,12 +126,12 @@ func TestSuspendShortensTrust(t *testing.T) {
 		l := acquire(t, newClient(t, n, locker.WithoutHeartbeat()))
 		n.at(time.Second)
 		n.suspend(4 * time.Second)
-		equal(t, "deadline", l.Deadline().Sub(n.made), trust-4*time.Second)
-		n.at(trust - 4*time.Second - 1)
+		equal(t, "deadline", l.Deadline().Sub(n.made), validFor-4*time.Second)
+		n.at(validFor - 4*time.Second - 1)
 		if err := l.Err(); err != nil {
 			t.Error("too early:", err)
 		}
-		n.at(trust - 4*time.Second)
+		n.at(validFor - 4*time.Second)
 		isLost(t, l.Err(), l, locker.ReasonExpired)
 	})
 }
@@ -192,8 +192,8 @@ func TestSuspendDuringAcquireAsksOnceMore(t *testing.T) {
 		l := acquire(t, newClient(t, n))
 		equal(t, "extends", n.moments("extend"), seconds(0))
 		equal(t, "granted at", n.now(), 2*time.Second)
-		equal(t, "deadline, from the extend", l.Deadline().Sub(n.made), trust)
-		n.at(trust - 1)
+		equal(t, "deadline, from the extend", l.Deadline().Sub(n.made), validFor)
+		n.at(validFor - 1)
 		if err := l.Err(); err != nil {
 			t.Error("the suspend was before the extend:", err)
 		}
@@ -204,8 +204,8 @@ func TestSuspendDuringAcquireAsksOnceMore(t *testing.T) {
 func TestSuspendBeforeAcquire(t *testing.T) {
 	bubble(t, func(t *testing.T) {
 		n := &napping{spy: newSpy(t)}
-		n.on("acquire", always(func(_ context.Context, ask func() (locker.Lease, error)) (locker.Lease, error) {
-			lease, err := ask()
+		n.on("acquire", always(func(_ context.Context, send func() (locker.Lease, error)) (locker.Lease, error) {
+			lease, err := send()
 			lease.Start = n.made
 			return lease, err
 		}))
@@ -214,7 +214,7 @@ func TestSuspendBeforeAcquire(t *testing.T) {
 		n.suspend(5 * time.Second)
 		l := acquire(t, c)
 		equal(t, "extends", n.moments("extend"), seconds(1))
-		equal(t, "deadline, from the extend", l.Deadline().Sub(n.made), time.Second+trust)
+		equal(t, "deadline, from the extend", l.Deadline().Sub(n.made), time.Second+validFor)
 	})
 }
 
@@ -238,7 +238,7 @@ func TestLeaseLostInASuspendIsNoLossToTheCaller(t *testing.T) {
 	bubble(t, func(t *testing.T) {
 		n := &napping{spy: newSpy(t)}
 		n.on("acquire", first(n.nap))
-		n.on("extend", func(int) fate {
+		n.on("extend", func(int) fault {
 			n.store.Expire("k")
 			return delivered
 		})
@@ -257,16 +257,16 @@ func TestSuspendDuringExtendAsksOnceMore(t *testing.T) {
 		n.at(3 * time.Second)
 		synctest.Wait()
 		equal(t, "extends", n.moments("extend"), seconds(3, 3))
-		equal(t, "deadline, nearer by the nap, while the second is under way", l.Deadline().Sub(n.made), trust-time.Second)
+		equal(t, "deadline, nearer by the nap, while the second is under way", l.Deadline().Sub(n.made), validFor-time.Second)
 		n.at(4 * time.Second)
 		synctest.Wait()
-		equal(t, "deadline after it", l.Deadline().Sub(n.made), 3*time.Second+trust)
+		equal(t, "deadline after it", l.Deadline().Sub(n.made), 3*time.Second+validFor)
 
 		n.on("extend", first(n.nap))
 		if err := l.Extend(t.Context()); err != nil {
 			t.Error("Extend:", err)
 		}
-		equal(t, "deadline after another", l.Deadline().Sub(n.made), 4*time.Second+trust)
+		equal(t, "deadline after another", l.Deadline().Sub(n.made), 4*time.Second+validFor)
 	})
 }
 
@@ -275,8 +275,8 @@ func TestSuspendDuringExtendAsksOnceMore(t *testing.T) {
 func TestSuspendBeforeASharedExtendCounts(t *testing.T) {
 	bubble(t, func(t *testing.T) {
 		n := &napping{spy: newSpy(t)}
-		n.on("extend", always(func(_ context.Context, ask func() (locker.Lease, error)) (locker.Lease, error) {
-			lease, err := ask()
+		n.on("extend", always(func(_ context.Context, send func() (locker.Lease, error)) (locker.Lease, error) {
+			lease, err := send()
 			lease.Start = n.made.Add(2 * time.Second)
 			return lease, err
 		}))
@@ -287,7 +287,7 @@ func TestSuspendBeforeASharedExtendCounts(t *testing.T) {
 		if err := l.Extend(t.Context()); err != nil {
 			t.Error("Extend:", err)
 		}
-		end := 2*time.Second + trust - 4*time.Second
+		end := 2*time.Second + validFor - 4*time.Second
 		equal(t, "deadline", l.Deadline().Sub(n.made), end)
 		n.at(end - 1)
 		if err := l.Err(); err != nil {
@@ -319,8 +319,8 @@ func TestLostByTheBackend(t *testing.T) {
 func TestLostBeforeTheGrantArrives(t *testing.T) {
 	bubble(t, func(t *testing.T) {
 		s, c := setup(t)
-		s.on("acquire", first(func(_ context.Context, ask func() (locker.Lease, error)) (locker.Lease, error) {
-			lease, err := ask()
+		s.on("acquire", first(func(_ context.Context, send func() (locker.Lease, error)) (locker.Lease, error) {
+			lease, err := send()
 			s.store.Expire("k") // reports to Request.Lost
 			return lease, err
 		}))
@@ -458,7 +458,7 @@ func TestExtend(t *testing.T) {
 		if err := l.Extend(t.Context()); err != nil {
 			t.Fatal(err)
 		}
-		equal(t, "deadline", l.Deadline().Sub(s.made), time.Second+trust)
+		equal(t, "deadline", l.Deadline().Sub(s.made), time.Second+validFor)
 		s.at(4*time.Second + 1)
 		equal(t, "the heartbeat counts from there", s.moments("extend"), seconds(1, 4))
 

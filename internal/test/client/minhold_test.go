@@ -12,7 +12,7 @@ import (
 func TestMinHoldBeyondTheTTL(t *testing.T) {
 	const hold = 4 * ttl
 	for name, test := range map[string]struct {
-		longLease    fate // the result of the first Extend
+		longLease    fault // the result of the first Extend
 		early        locker.EarlyFree
 		close        bool // instead of Shutdown
 		closed, free time.Duration

@@ -249,7 +249,7 @@ func TestPermitWaiterIsNotStarved(t *testing.T) {
 }
 
 func TestPermitWaitersDuringAnOutage(t *testing.T) {
-	for name, f := range map[string]fate{"hung": hung, "refused": answers(locker.ErrUnavailable)} {
+	for name, f := range map[string]fault{"hung": hung, "refused": answers(locker.ErrUnavailable)} {
 		t.Run(name, func(t *testing.T) {
 			bubble(t, func(t *testing.T) {
 				s, c, _ := fullSemaphore(t, 4)

@@ -229,7 +229,7 @@ func TestLossPassesTheTurnOn(t *testing.T) {
 		served := line(t, c, 3, nil)
 		equal(t, "order", served(), []int{0, 1, 2})
 		equal(t, "served when the server's time was over", s.now(), ttl)
-		equal(t, "asked when the trust was over", s.moments("acquire")[1], trust)
+		equal(t, "asked when the trust was over", s.moments("acquire")[1], validFor)
 	})
 }
 
@@ -252,7 +252,7 @@ func TestDeadServerAnswersEveryoneAtOnce(t *testing.T) {
 func TestHungServerKeepsNobodyInLine(t *testing.T) {
 	bubble(t, func(t *testing.T) {
 		s, c := setup(t)
-		s.on("acquire", func(int) fate {
+		s.on("acquire", func(int) fault {
 			return func(ctx context.Context, _ func() (locker.Lease, error)) (locker.Lease, error) {
 				return locker.Lease{}, cmp.Or(sleep(ctx, 5*time.Second), errors.New("the server did not answer"))
 			}

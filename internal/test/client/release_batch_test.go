@@ -24,7 +24,7 @@ func TestReleaseAwaitsItsBatch(t *testing.T) {
 			bubble(t, func(t *testing.T) {
 				b := &batching{spy: newSpy(t)}
 				locks := acquireMany(t, newClient(t, b, append(test.opts, locker.WithTTL(3*renewal))...), 2)
-				b.on("extend", func(int) fate { return travels(renewal+test.pause-b.now(), 0) })
+				b.on("extend", func(int) fault { return travels(renewal+test.pause-b.now(), 0) })
 				b.at(renewal + second)
 				matches(t, locks[0].Release(context.Background()), test.want)
 				equal(t, "the time of Release", b.now()-renewal-second, test.took)

@@ -36,8 +36,8 @@ func eachRelative(t *testing.T, test func(*testing.T, relative)) {
 }
 
 // silentUntil is a server that reads no request before the given time.
-func silentUntil(resume time.Time) func(int) fate {
-	return func(int) fate { return travels(max(0, time.Until(resume)), 0) }
+func silentUntil(resume time.Time) func(int) fault {
+	return func(int) fault { return travels(max(0, time.Until(resume)), 0) }
 }
 
 func wantFree(t *testing.T, s *spy) {

@@ -52,7 +52,7 @@ func TestReleaseUnderADeadCtx(t *testing.T) {
 func TestReleaseWaitsForRenewals(t *testing.T) {
 	bubble(t, func(t *testing.T) {
 		s, c := setup(t)
-		s.on("extend", always(deaf(time.Second, time.Second)))
+		s.on("extend", always(ignoresContext(time.Second, time.Second)))
 		l := acquire(t, c)
 		s.at(3 * time.Second)
 		synctest.Wait()
@@ -92,7 +92,7 @@ func TestReleaseRacesTheHeartbeat(t *testing.T) {
 
 func TestReleaseRetriesUntilItsTimeout(t *testing.T) {
 	const timeout = 3 * time.Second
-	for name, f := range map[string]fate{"refused": refused, "hung": hung} {
+	for name, f := range map[string]fault{"refused": refused, "hung": hung} {
 		t.Run(name, func(t *testing.T) {
 			bubble(t, func(t *testing.T) {
 				s, c := setup(t, locker.WithReleaseTimeout(timeout))
@@ -125,7 +125,7 @@ func TestReleaseRetriesUntilItsTimeout(t *testing.T) {
 func TestReleaseTimeoutIncludesTheWaitForRenewals(t *testing.T) {
 	bubble(t, func(t *testing.T) {
 		s, c := setup(t, locker.WithReleaseTimeout(3*time.Second))
-		s.on("extend", always(deaf(0, 2*time.Second)))
+		s.on("extend", always(ignoresContext(0, 2*time.Second)))
 		s.on("release", always(hung))
 		l := acquire(t, c)
 		s.at(3 * time.Second)
@@ -140,8 +140,8 @@ func TestReleaseTimeoutIncludesTheWaitForRenewals(t *testing.T) {
 }
 
 func TestLostAnswerOfAReleaseIsNoLoss(t *testing.T) {
-	for name, f := range map[string]fate{"reset": reset, "swallowed": swallowed} {
-		for _, second := range []fate{delivered, answers(locker.ErrLost)} {
+	for name, f := range map[string]fault{"reset": reset, "swallowed": swallowed} {
+		for _, second := range []fault{delivered, answers(locker.ErrLost)} {
 			bubble(t, func(t *testing.T) {
 				s, c := setup(t)
 				s.on("release", first(f, second))
@@ -262,7 +262,7 @@ func TestMinHoldLogsALateLoss(t *testing.T) {
 		var logs bytes.Buffer
 		s, c := setup(t, locker.WithMinHold(5*time.Second), locker.WithLogger(slog.New(slog.NewTextHandler(&logs, nil))))
 		for _, told := range []struct {
-			answer fate
+			answer fault
 			want   string
 		}{{delivered, ""}, {answers(locker.ErrLost), "revoked"}} {
 			s.on("release", always(told.answer))
@@ -286,7 +286,7 @@ func TestReleaseArrivesTooLate(t *testing.T) {
 		s.on("release", always(travels(time.Second, 0)))
 		undone := false
 		err := c.Do(t.Context(), "k", func(context.Context, *locker.Lock) error {
-			s.at(trust - time.Millisecond)
+			s.at(validFor - time.Millisecond)
 			return nil
 		}, locker.WithCompensation(func(context.Context, *locker.LostError) error {
 			undone = true
@@ -297,7 +297,7 @@ func TestReleaseArrivesTooLate(t *testing.T) {
 		}
 		l := acquire(t, c)
 		began := s.now()
-		s.at(began + trust - time.Millisecond)
+		s.at(began + validFor - time.Millisecond)
 		if err := l.Release(t.Context()); err == nil || errors.Is(err, locker.ErrLost) {
 			t.Errorf("Release: %v, want an unknown outcome", err)
 		}

@@ -32,7 +32,7 @@ func TestHeartbeatRenewsEveryThirdOfTheTTL(t *testing.T) {
 			want = append(want, at)
 		}
 		equal(t, "extends", s.moments("extend"), want)
-		equal(t, "deadline", l.Deadline().Sub(s.made), 10*ttl+trust)
+		equal(t, "deadline", l.Deadline().Sub(s.made), 10*ttl+validFor)
 		equal(t, "token", l.Token(), token)
 		if err := l.Err(); err != nil {
 			t.Error("Err:", err)
@@ -53,8 +53,8 @@ func TestHeartbeatOfOnesOwn(t *testing.T) {
 func TestHeartbeatFollowsTheGrantedTTL(t *testing.T) {
 	bubble(t, func(t *testing.T) {
 		s, c := setup(t)
-		s.on("acquire", always(func(_ context.Context, ask func() (locker.Lease, error)) (locker.Lease, error) {
-			lease, err := ask()
+		s.on("acquire", always(func(_ context.Context, send func() (locker.Lease, error)) (locker.Lease, error) {
+			lease, err := send()
 			lease.TTL = 12 * time.Second
 			return lease, err
 		}))
@@ -72,7 +72,7 @@ func TestUnansweredTriesOverlap(t *testing.T) {
 		s.on("extend", always(hung))
 		l := acquire(t, c)
 		<-l.Done()
-		equal(t, "told at", s.now(), trust)
+		equal(t, "told at", s.now(), validFor)
 		isLost(t, l.Err(), l, locker.ReasonExpired)
 		// Half a period apart at first, then a third of what is left, and an eighth of a period at least.
 		tries := seconds(3, 4.5, 5.969333333, 6.948888888, 7.601925925, 8.037283950, 8.412283950, 8.787283950)
@@ -80,7 +80,7 @@ func TestUnansweredTriesOverlap(t *testing.T) {
 		s.at(2 * ttl)
 		equal(t, "tries after the loss", s.moments("extend"), tries)
 		equal(t, "the clean-up comes when the server's own time is over", s.moments("release"), seconds(9))
-		equal(t, "deadline", l.Deadline().Sub(s.made), trust)
+		equal(t, "deadline", l.Deadline().Sub(s.made), validFor)
 	})
 }
 
@@ -90,7 +90,7 @@ func TestTriesOfAShortHeartbeatReachToTheEnd(t *testing.T) {
 	for _, every := range []time.Duration{100 * time.Millisecond, time.Second, 2 * time.Second} {
 		bubble(t, func(t *testing.T) {
 			s, c := setup(t, locker.WithHeartbeat(every))
-			s.on("extend", func(int) fate {
+			s.on("extend", func(int) fault {
 				if s.now() < ttl*2/3 {
 					return hung
 				}
@@ -110,21 +110,21 @@ func TestHungRenewalsAreReplaced(t *testing.T) {
 	bubble(t, func(t *testing.T) {
 		s, c := setup(t, locker.WithHeartbeat(100*time.Millisecond))
 		var running atomic.Int32
-		s.on("extend", always(func(ctx context.Context, ask func() (locker.Lease, error)) (locker.Lease, error) {
-			if s.now() > trust-time.Second {
-				return ask()
+		s.on("extend", always(func(ctx context.Context, send func() (locker.Lease, error)) (locker.Lease, error) {
+			if s.now() > validFor-time.Second {
+				return send()
 			}
 			running.Add(1)
 			defer running.Add(-1)
-			return hung(ctx, ask)
+			return hung(ctx, send)
 		}))
 		l := acquire(t, c)
-		for at := 2 * time.Second; at < trust-time.Second; at += time.Second {
+		for at := 2 * time.Second; at < validFor-time.Second; at += time.Second {
 			s.at(at)
 			synctest.Wait()
 			equal(t, "renewals in flight", running.Load(), 2)
 		}
-		s.at(trust - 500*time.Millisecond)
+		s.at(validFor - 500*time.Millisecond)
 		equal(t, "renewals in flight after a success", running.Load(), 0)
 		s.at(3 * ttl)
 		matches(t, l.Err(), nil)
@@ -135,7 +135,7 @@ func TestHungRenewalsAreReplaced(t *testing.T) {
 func TestHeartbeatGoesOnBesideOtherRenewals(t *testing.T) {
 	bubble(t, func(t *testing.T) {
 		s, c := setup(t)
-		s.on("extend", func(int) fate {
+		s.on("extend", func(int) fault {
 			if s.now() < 4*time.Second {
 				return hung
 			}
@@ -164,7 +164,7 @@ func TestHeartbeatGoesOnBesideOtherRenewals(t *testing.T) {
 func TestLateAnswerCountsFromItsSend(t *testing.T) {
 	bubble(t, func(t *testing.T) {
 		s, c := setup(t)
-		s.on("extend", func(n int) fate {
+		s.on("extend", func(n int) fault {
 			if n == 1 {
 				return travels(0, 5*time.Second)
 			}
@@ -172,25 +172,25 @@ func TestLateAnswerCountsFromItsSend(t *testing.T) {
 		})
 		l := acquire(t, c)
 		s.at(8*time.Second - 1)
-		equal(t, "deadline before the answer", l.Deadline().Sub(s.made), trust)
+		equal(t, "deadline before the answer", l.Deadline().Sub(s.made), validFor)
 		s.at(8 * time.Second)
 		synctest.Wait()
-		equal(t, "deadline after it", l.Deadline().Sub(s.made), 3*time.Second+trust)
+		equal(t, "deadline after it", l.Deadline().Sub(s.made), 3*time.Second+validFor)
 		<-l.Done()
-		equal(t, "told at", s.now(), 3*time.Second+trust)
+		equal(t, "told at", s.now(), 3*time.Second+validFor)
 	})
 }
 
 func TestAnswerAfterTheDeadlineIsNoRescue(t *testing.T) {
 	bubble(t, func(t *testing.T) {
 		s, c := setup(t)
-		s.on("extend", first(deaf(0, trust-ttl/3+1), hung, hung, hung, hung, hung, hung, hung, hung, hung))
+		s.on("extend", first(ignoresContext(0, validFor-ttl/3+1), hung, hung, hung, hung, hung, hung, hung, hung, hung))
 		l := acquire(t, c)
 		<-l.Done()
-		equal(t, "told at", s.now(), trust)
+		equal(t, "told at", s.now(), validFor)
 		s.at(2 * ttl)
 		isLost(t, l.Err(), l, locker.ReasonExpired)
-		equal(t, "deadline", l.Deadline().Sub(s.made), trust)
+		equal(t, "deadline", l.Deadline().Sub(s.made), validFor)
 	})
 }
 
@@ -200,14 +200,14 @@ func TestAnswerAfterItsOwnDeadlineDoesNotCount(t *testing.T) {
 	bubble(t, func(t *testing.T) {
 		s, c := setup(t)
 		s.on("extend", first(func(context.Context, func() (locker.Lease, error)) (locker.Lease, error) {
-			time.Sleep(trust - ttl/3 + 1)
+			time.Sleep(validFor - ttl/3 + 1)
 			return locker.Lease{Key: "k", TTL: ttl, Start: time.Now()}, nil
 		}))
 		l := acquire(t, c)
-		s.at(trust + 1)
+		s.at(validFor + 1)
 		synctest.Wait()
 		equal(t, "extends", s.moments("extend"), seconds(3, 4.5, 7.5))
-		equal(t, "deadline", l.Deadline().Sub(s.made), 7500*time.Millisecond+trust)
+		equal(t, "deadline", l.Deadline().Sub(s.made), 7500*time.Millisecond+validFor)
 	})
 }
 
@@ -218,7 +218,7 @@ func TestOlderAnswerTakesNoTrustAway(t *testing.T) {
 		l := acquire(t, c)
 		s.at(5*time.Second + 1)
 		equal(t, "extends", s.moments("extend"), seconds(3, 4.5))
-		equal(t, "deadline", l.Deadline().Sub(s.made), 4500*time.Millisecond+trust)
+		equal(t, "deadline", l.Deadline().Sub(s.made), 4500*time.Millisecond+validFor)
 	})
 }
 
@@ -243,12 +243,12 @@ func TestFailuresAreRetriedWithJitterUntilTheDeadline(t *testing.T) {
 			s.on("extend", always(refused))
 			l := acquire(t, c)
 			<-l.Done()
-			equal(t, "told at", s.now(), trust)
+			equal(t, "told at", s.now(), validFor)
 			isLost(t, l.Err(), l, locker.ReasonExpired)
 			tries := s.moments("extend")
 			equal(t, "first try", tries[0], ttl/3)
 			const every = ttl / 3
-			for i, at := range append(tries, trust)[1:] {
+			for i, at := range append(tries, validFor)[1:] {
 				gap := at - tries[i]
 				if last := i == len(tries)-1; !last && gap < every/32 || gap > every*3/4 {
 					t.Errorf("a pause of %v after try %d of %v", gap, i+1, tries)
@@ -268,10 +268,10 @@ func TestFailuresAreRetriedWithJitterUntilTheDeadline(t *testing.T) {
 
 // The same for an outage in which nothing is answered.
 func TestHangThatEndsBeforeTheDeadlineIsSurvived(t *testing.T) {
-	for _, end := range []time.Duration{ttl / 2, ttl * 3 / 4, ttl * 9 / 10, trust - ttl/20} {
+	for _, end := range []time.Duration{ttl / 2, ttl * 3 / 4, ttl * 9 / 10, validFor - ttl/20} {
 		bubble(t, func(t *testing.T) {
 			s, c := setup(t)
-			s.on("extend", func(int) fate {
+			s.on("extend", func(int) fault {
 				if s.now() < end {
 					return hung
 				}
@@ -287,11 +287,11 @@ func TestHangThatEndsBeforeTheDeadlineIsSurvived(t *testing.T) {
 }
 
 func TestOutageThatEndsBeforeTheDeadlineIsSurvived(t *testing.T) {
-	for _, end := range []time.Duration{ttl / 2, ttl * 3 / 4, ttl * 9 / 10, trust - ttl/20} {
+	for _, end := range []time.Duration{ttl / 2, ttl * 3 / 4, ttl * 9 / 10, validFor - ttl/20} {
 		for range 25 {
 			bubble(t, func(t *testing.T) {
 				s, c := setup(t)
-				s.on("extend", func(int) fate {
+				s.on("extend", func(int) fault {
 					if s.now() < end {
 						return refused
 					}
@@ -313,11 +313,11 @@ func TestStaleFailureIsNoLapse(t *testing.T) {
 	fails := func(ctx context.Context, _ func() (locker.Lease, error)) (locker.Lease, error) {
 		return locker.Lease{}, cmp.Or(sleep(ctx, 2*time.Second), errRefused)
 	}
-	for name, late := range map[string]fate{"hangs": hung, "fails": fails} {
+	for name, late := range map[string]fault{"hangs": hung, "fails": fails} {
 		t.Run(name, func(t *testing.T) {
 			bubble(t, func(t *testing.T) {
 				warned := 0
-				s, c := setup(t, locker.WithWarning(trust-ttl/10, func(*locker.Lock) { warned++ }))
+				s, c := setup(t, locker.WithWarning(validFor-ttl/10, func(*locker.Lock) { warned++ }))
 				s.on("extend", first(late))
 				acquire(t, c)
 				s.at(4600 * time.Millisecond) // the second try has renewed
@@ -336,11 +336,11 @@ func TestExtendThatItsCallerGivesUpIsNoFailure(t *testing.T) {
 	bubble(t, func(t *testing.T) {
 		s, c := setup(t)
 		const patience = 70 * time.Millisecond
-		s.on("extend", always(func(ctx context.Context, ask func() (locker.Lease, error)) (locker.Lease, error) {
+		s.on("extend", always(func(ctx context.Context, send func() (locker.Lease, error)) (locker.Lease, error) {
 			if end, _ := ctx.Deadline(); time.Until(end) <= patience {
-				return hung(ctx, ask)
+				return hung(ctx, send)
 			}
-			return ask() // for the heartbeat
+			return send() // for the heartbeat
 		}))
 		l := acquire(t, c)
 		for s.now() < 2*ttl {
@@ -378,9 +378,9 @@ func TestWithoutHeartbeat(t *testing.T) {
 		if err := l.Extend(t.Context()); err != nil {
 			t.Fatal(err)
 		}
-		equal(t, "deadline", l.Deadline().Sub(s.made), 2*time.Second+trust)
+		equal(t, "deadline", l.Deadline().Sub(s.made), 2*time.Second+validFor)
 		<-l.Done()
-		equal(t, "told at", s.now(), 2*time.Second+trust)
+		equal(t, "told at", s.now(), 2*time.Second+validFor)
 		equal(t, "extends", s.moments("extend"), seconds(2))
 		isLost(t, l.Extend(t.Context()), l, locker.ReasonExpired)
 		equal(t, "extends after the loss", s.moments("extend"), seconds(2))
@@ -402,16 +402,16 @@ func TestWarningOncePerLapse(t *testing.T) {
 		}))
 		var down atomic.Bool
 		down.Store(true)
-		s.on("extend", func(int) fate {
+		s.on("extend", func(int) fault {
 			if down.Load() {
 				return refused
 			}
 			return delivered
 		})
 		l := acquire(t, c)
-		s.at(trust - 2*time.Second)
+		s.at(validFor - 2*time.Second)
 		synctest.Wait()
-		equal(t, "first lapse", at, []time.Duration{trust - 4*time.Second})
+		equal(t, "first lapse", at, []time.Duration{validFor - 4*time.Second})
 		down.Store(false)
 		s.at(60 * time.Second)
 		synctest.Wait()
@@ -420,7 +420,7 @@ func TestWarningOncePerLapse(t *testing.T) {
 		down.Store(true)
 		<-l.Done()
 		synctest.Wait()
-		equal(t, "both", at, []time.Duration{trust - 4*time.Second, s.now() - 4*time.Second})
+		equal(t, "both", at, []time.Duration{validFor - 4*time.Second, s.now() - 4*time.Second})
 	})
 }
 
@@ -433,7 +433,7 @@ func TestWarningWhenTriesAreNotAnswered(t *testing.T) {
 		l := acquire(t, c)
 		<-l.Done()
 		synctest.Wait()
-		equal(t, "warned at", at, []time.Duration{trust - 2*time.Second})
+		equal(t, "warned at", at, []time.Duration{validFor - 2*time.Second})
 	})
 }
 
@@ -455,6 +455,6 @@ func TestWarningWithoutHeartbeat(t *testing.T) {
 		l := acquire(t, c)
 		<-l.Done()
 		synctest.Wait()
-		equal(t, "warned at", at, []time.Duration{trust - time.Second})
+		equal(t, "warned at", at, []time.Duration{validFor - time.Second})
 	})
 }

@@ -11,7 +11,7 @@ import (
 )
 
 // amended delivers a call, and changes the lease that it returns.
-func amended(change func(*locker.Lease)) fate {
+func amended(change func(*locker.Lease)) fault {
 	return func(_ context.Context, send func() (locker.Lease, error)) (locker.Lease, error) {
 		lease, err := send()
 		change(&lease)
@@ -70,7 +70,7 @@ func TestTimerAloneEndsTheWork(t *testing.T) {
 			s, c := setup(t, locker.WithoutHeartbeat())
 			s.on("acquire", first(travels(0, replyAfter)))
 			err := c.Do(t.Context(), "k", func(ctx context.Context, _ *locker.Lock) error {
-				s.closesAt(ctx.Done(), trust)
+				s.closesAt(ctx.Done(), validFor)
 				return nil
 			})
 			matches(t, err, locker.ErrLost)
@@ -90,12 +90,12 @@ func (p *pausingShards) Shard(locker.Lease) string {
 }
 
 func TestPauseAfterAReplyDoesNotDelayTheTimer(t *testing.T) {
-	const pause = trust - time.Second
+	const pause = validFor - time.Second
 	t.Run("acquire", func(t *testing.T) {
 		bubble(t, func(t *testing.T) {
 			s := &pausingShards{spy: newSpy(t), pause: pause}
 			l := acquire(t, newClient(t, s), locker.WithoutHeartbeat())
-			s.closesAt(l.Done(), trust)
+			s.closesAt(l.Done(), validFor)
 		})
 	})
 	t.Run("extend", func(t *testing.T) {
@@ -104,14 +104,14 @@ func TestPauseAfterAReplyDoesNotDelayTheTimer(t *testing.T) {
 			l := acquire(t, newClient(t, s), locker.WithoutHeartbeat())
 			s.pause = pause
 			equal(t, "Extend", l.Extend(t.Context()), nil)
-			s.closesAt(l.Done(), trust)
+			s.closesAt(l.Done(), validFor)
 		})
 	})
 }
 
 func TestDoubtfulGrantIsRefused(t *testing.T) {
 	for name, arrange := range map[string]func(n *napping, op string){
-		"late": func(n *napping, op string) { n.on(op, first(deaf(0, trust))) },
+		"late": func(n *napping, op string) { n.on(op, first(ignoresContext(0, validFor))) },
 		"revoked": func(n *napping, op string) {
 			n.on(op, first(amended(func(*locker.Lease) { n.store.Expire("k") })))
 		},
@@ -121,7 +121,7 @@ func TestDoubtfulGrantIsRefused(t *testing.T) {
 		},
 		"confirmed-late": func(n *napping, op string) {
 			n.on(op, first(n.nap))
-			n.on("extend", always(deaf(0, trust)))
+			n.on("extend", always(ignoresContext(0, validFor)))
 		},
 		"suspended-twice": func(n *napping, op string) {
 			n.on(op, first(n.nap))
@@ -175,7 +175,7 @@ func TestAgedGrantIsRenewedForTheMargin(t *testing.T) {
 func TestGrantDuringCloseIsRefused(t *testing.T) {
 	bubble(t, func(t *testing.T) {
 		s, c := setup(t)
-		s.on("acquire", first(deaf(0, 2*time.Second)))
+		s.on("acquire", first(ignoresContext(0, 2*time.Second)))
 		time.AfterFunc(time.Second, func() { matches(t, c.Close(), nil) })
 		l, err := c.Acquire(t.Context(), "k")
 		matches(t, err, locker.ErrClosed)

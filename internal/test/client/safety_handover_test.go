@@ -42,7 +42,7 @@ func TestUnconfirmedUseOfATicketKeepsTheKey(t *testing.T) {
 				s := newSpy(t)
 				c := newClient(t, keeping{inspectable{s}})
 				ticket := detach(t, acquire(t, c), time.Hour)
-				s.on("transfer", func(n int) fate {
+				s.on("transfer", func(n int) fault {
 					if n <= confirmed {
 						return delivered
 					}

@@ -42,7 +42,7 @@ func TestLockEndsBeforeItsKeyIsGivenUp(t *testing.T) {
 
 func TestKeyIsGivenUpAfterAllRenewals(t *testing.T) {
 	eachEnding(t, func(t *testing.T, s *spy, l *locker.Lock) func() {
-		s.on("extend", first(deaf(time.Second, 0), deaf(2*time.Second, 0)))
+		s.on("extend", first(ignoresContext(time.Second, 0), ignoresContext(2*time.Second, 0)))
 		for range 2 {
 			go func() { matches(t, l.Extend(t.Context()), locker.ErrLost) }()
 		}
@@ -54,7 +54,7 @@ func TestKeyIsGivenUpAfterAllRenewals(t *testing.T) {
 func TestReleaseThatTimesOutStillAwaitsTheRenewal(t *testing.T) {
 	bubble(t, func(t *testing.T) {
 		s, c := setup(t, locker.WithTTL(time.Minute))
-		s.on("extend", first(deaf(7*time.Second, 0))) // sent at 20 s
+		s.on("extend", first(ignoresContext(7*time.Second, 0))) // sent at 20 s
 		l := acquire(t, c)
 		s.at(21 * time.Second)
 		matches(t, l.Release(t.Context()), context.DeadlineExceeded)

@@ -9,7 +9,7 @@ import (
 )
 
 // shortenedTo delivers a renewal, and returns a lease with a TTL of d.
-func shortenedTo(d time.Duration) fate {
+func shortenedTo(d time.Duration) fault {
 	return amended(func(lease *locker.Lease) { lease.TTL = d })
 }
 
@@ -20,7 +20,7 @@ func TestShorterLeaseEndsTheLockSooner(t *testing.T) {
 		l := acquire(t, c)
 		s.at(time.Second)
 		matches(t, l.Extend(t.Context()), nil)
-		s.closesAt(l.Done(), time.Second+trust)
+		s.closesAt(l.Done(), time.Second+validFor)
 	})
 }
 
@@ -40,14 +40,14 @@ func TestRenewalThatHasRunOutIsALoss(t *testing.T) {
 func TestOlderReplyDoesNotRestoreALongerLease(t *testing.T) {
 	bubble(t, func(t *testing.T) {
 		s, c := setup(t, locker.WithTTL(time.Hour), locker.WithoutHeartbeat())
-		s.on("extend", first(deaf(0, time.Second), shortenedTo(ttl)))
+		s.on("extend", first(ignoresContext(0, time.Second), shortenedTo(ttl)))
 		l := acquire(t, c)
 		s.at(1500 * time.Millisecond)
 		older := background(func() error { return l.Extend(t.Context()) })
 		s.at(2 * time.Second)
 		matches(t, l.Extend(t.Context()), nil)
 		matches(t, <-older, nil)
-		s.closesAt(l.Done(), 2*time.Second+trust)
+		s.closesAt(l.Done(), 2*time.Second+validFor)
 	})
 }
 
@@ -57,7 +57,7 @@ func TestLeaseBesideAnErrorDoesNotCount(t *testing.T) {
 		s.on("extend", always(func(context.Context, func() (locker.Lease, error)) (locker.Lease, error) {
 			return locker.Lease{Start: time.Now(), TTL: ttl}, errRefused
 		}))
-		s.closesAt(acquire(t, c).Done(), trust)
+		s.closesAt(acquire(t, c).Done(), validFor)
 	})
 }
 
@@ -108,7 +108,7 @@ func (b editedBatches) ExtendBatch(ctx context.Context, leases []locker.Lease) [
 func batchOfTwo(t *testing.T, edit func([]locker.ExtendResult) []locker.ExtendResult) (s *spy, short, long *locker.Lock) {
 	t.Helper()
 	s = newSpy(t)
-	s.on("extend", func(n int) fate {
+	s.on("extend", func(n int) fault {
 		if n <= 2 {
 			return delivered
 		}
@@ -131,7 +131,7 @@ func TestEachLockOfABatchGetsItsOwnLease(t *testing.T) {
 func TestIncompleteBatchRenewsNothing(t *testing.T) {
 	bubble(t, func(t *testing.T) {
 		s, short, _ := batchOfTwo(t, func(results []locker.ExtendResult) []locker.ExtendResult { return results[1:] })
-		s.closesAt(short.Done(), trust)
+		s.closesAt(short.Done(), validFor)
 	})
 }
 
@@ -142,13 +142,13 @@ func TestBatchReplyAfterALocksDeadlineDoesNotCount(t *testing.T) {
 		c := newClient(t, b, locker.WithHeartbeat(8*time.Second))
 		short := acquireMany(t, c, 1)[0]
 		acquire(t, c, locker.WithTTL(time.Hour))
-		b.on("extend", first(deaf(0, time.Second), deaf(0, time.Second)))
+		b.on("extend", first(ignoresContext(0, time.Second), ignoresContext(0, time.Second)))
 		const sent = 7100 * time.Millisecond
 		b.at(sent)
 		matches(t, short.Extend(t.Context()), nil)
 		b.at(ttl + time.Second)
 		equal(t, "batches", b.batches.Load(), 1)
-		equal(t, "deadline", short.Deadline().Sub(b.made), sent+trust)
+		equal(t, "deadline", short.Deadline().Sub(b.made), sent+validFor)
 	})
 }
 

@@ -13,10 +13,10 @@ import (
 	"github.com/locker/locker/membackend"
 )
 
-// Most tests hold locks of this TTL, for which a third and a sixth are round; trust is what the margin leaves of it.
+// Most tests hold locks of this TTL, for which a third and a sixth are round; validFor is what the margin leaves of it.
 const (
-	ttl   = 9 * time.Second
-	trust = ttl - ttl/100 - 2*time.Millisecond
+	ttl      = 9 * time.Second
+	validFor = ttl - ttl/100 - 2*time.Millisecond
 )
 
 // spy is a Locker between a Client and a store in memory. It notes each call with its moment, lets a test decide what
@@ -31,7 +31,7 @@ type spy struct {
 	mu       sync.Mutex
 	calls    []call
 	counts   map[string]int // of calls, by operation
-	fates    map[string]func(n int) fate
+	faults   map[string]func(n int) fault
 	extends  map[string]int  // under way, by request ID
 	releases map[string]bool // begun
 }
@@ -43,13 +43,13 @@ type call struct {
 	lease locker.Lease   // of an extend or release
 }
 
-// A fate is what becomes of a call. It may ask the store behind, and may answer something else.
-type fate func(ctx context.Context, ask func() (locker.Lease, error)) (locker.Lease, error)
+// A fault decides the outcome of a call. It may send the call to the store, and may return something else.
+type fault func(ctx context.Context, send func() (locker.Lease, error)) (locker.Lease, error)
 
 var errRefused = errors.New("connection refused")
 
-func delivered(_ context.Context, ask func() (locker.Lease, error)) (locker.Lease, error) {
-	return ask()
+func delivered(_ context.Context, send func() (locker.Lease, error)) (locker.Lease, error) {
+	return send()
 }
 
 // refused fails at once; the server has seen nothing.
@@ -58,7 +58,7 @@ func refused(context.Context, func() (locker.Lease, error)) (locker.Lease, error
 }
 
 // answers is a server that says err, whatever it was asked.
-func answers(err error) fate {
+func answers(err error) fault {
 	return func(context.Context, func() (locker.Lease, error)) (locker.Lease, error) {
 		return locker.Lease{}, err
 	}
@@ -71,25 +71,25 @@ func hung(ctx context.Context, _ func() (locker.Lease, error)) (locker.Lease, er
 }
 
 // swallowed is done by the server, whose answer never comes.
-func swallowed(ctx context.Context, ask func() (locker.Lease, error)) (locker.Lease, error) {
-	_, _ = ask()
+func swallowed(ctx context.Context, send func() (locker.Lease, error)) (locker.Lease, error) {
+	_, _ = send()
 	return hung(ctx, nil)
 }
 
 // reset is done by the server, but the connection breaks before the answer.
-func reset(_ context.Context, ask func() (locker.Lease, error)) (locker.Lease, error) {
-	_, _ = ask()
+func reset(_ context.Context, send func() (locker.Lease, error)) (locker.Lease, error) {
+	_, _ = send()
 	return locker.Lease{}, errors.New("connection reset")
 }
 
 // travels is a link that takes its time each way, as long as ctx lasts. What it brings counts from its sending.
-func travels(there, back time.Duration) fate {
-	return func(ctx context.Context, ask func() (locker.Lease, error)) (locker.Lease, error) {
+func travels(there, back time.Duration) fault {
+	return func(ctx context.Context, send func() (locker.Lease, error)) (locker.Lease, error) {
 		sent := time.Now()
 		if err := sleep(ctx, there); err != nil {
 			return locker.Lease{}, err
 		}
-		lease, err := ask()
+		lease, err := send()
 		if late := sleep(ctx, back); late != nil {
 			return locker.Lease{}, late
 		}
@@ -98,10 +98,10 @@ func travels(there, back time.Duration) fate {
 	}
 }
 
-// deaf travels too, but cares for no ctx.
-func deaf(there, back time.Duration) fate {
-	return func(_ context.Context, ask func() (locker.Lease, error)) (locker.Lease, error) {
-		return travels(there, back)(context.Background(), ask)
+// ignoresContext is like travels, but does not return when ctx is done.
+func ignoresContext(there, back time.Duration) fault {
+	return func(_ context.Context, send func() (locker.Lease, error)) (locker.Lease, error) {
+		return travels(there, back)(context.Background(), send)
 	}
 }
 
@@ -127,7 +127,7 @@ func newSpy(t *testing.T) *spy {
 	store := membackend.NewStore()
 	return &spy{
 		t: t, store: store, next: store.Locker(), made: time.Now(), counts: make(map[string]int),
-		fates: make(map[string]func(int) fate), extends: make(map[string]int), releases: make(map[string]bool),
+		faults: make(map[string]func(int) fault), extends: make(map[string]int), releases: make(map[string]bool),
 	}
 }
 
@@ -154,28 +154,28 @@ func acquire(t *testing.T, c *locker.Client, opts ...locker.Option) *locker.Lock
 	return l
 }
 
-// on sets the fates of the calls of one kind from now on; they count from 1.
-func (s *spy) on(op string, fates func(n int) fate) {
+// on sets the faults of the calls of one kind from now on; they count from 1.
+func (s *spy) on(op string, faults func(n int) fault) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	seen := s.counts[op]
-	s.fates[op] = func(n int) fate { return fates(n - seen) }
+	s.faults[op] = func(n int) fault { return faults(n - seen) }
 }
 
-func always(f fate) func(int) fate { return func(int) fate { return f } }
+func always(f fault) func(int) fault { return func(int) fault { return f } }
 
-// first gives the first calls their fates, and delivers the rest.
-func first(fates ...fate) func(int) fate {
-	return func(n int) fate {
-		if n <= len(fates) {
-			return fates[n-1]
+// first gives the first calls their faults, and delivers the rest.
+func first(faults ...fault) func(int) fault {
+	return func(n int) fault {
+		if n <= len(faults) {
+			return faults[n-1]
 		}
 		return delivered
 	}
 }
 
-// note adds a call and decides its fate.
-func (s *spy) note(c call) fate {
+// note adds a call and chooses its fault.
+func (s *spy) note(c call) fault {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	c.at = time.Since(s.made)
@@ -193,8 +193,8 @@ func (s *spy) note(c call) fate {
 		}
 	}
 	s.counts[c.op]++
-	if fates := s.fates[c.op]; fates != nil {
-		return fates(s.counts[c.op])
+	if faults := s.faults[c.op]; faults != nil {
+		return faults(s.counts[c.op])
 	}
 	return delivered
 }
@@ -287,9 +287,9 @@ func (n *napping) suspend(d time.Duration) {
 	n.mu.Unlock()
 }
 
-// nap is a fate in which the machine is suspended for a second while the server is asked.
-func (n *napping) nap(_ context.Context, ask func() (locker.Lease, error)) (locker.Lease, error) {
-	lease, err := ask()
+// nap is a fault in which the machine is suspended for a second while the server is asked.
+func (n *napping) nap(_ context.Context, send func() (locker.Lease, error)) (locker.Lease, error) {
+	lease, err := send()
 	n.suspend(time.Second)
 	return lease, err
 }

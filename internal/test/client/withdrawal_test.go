@@ -51,7 +51,7 @@ func TestWithdrawalsOutlastAPause(t *testing.T) {
 
 func TestWithdrawalHasThePatienceOfARelease(t *testing.T) {
 	for name, tt := range map[string]struct {
-		server fate
+		server fault
 		opts   []locker.Option
 		want   time.Duration
 	}{

@@ -160,9 +160,10 @@ lint: bin/actionlint bin/golangci-lint ## vet and lint every module and the work
 	set -e; for module in . $(NESTED); do go -C $$module vet -race ./...; done
 	set -e; for module in $(NESTED); do (cd $$module && $(LINT) --new-from-rev $(RELEASE) ./...); done
 
-check: lint bin/vet ## run make lint, and vet for macOS and Windows
+check: lint bin/vet ## run make lint, and vet for macOS, Windows and 32 bits
 	GOOS=darwin GOARCH=arm64 $(CROSS_VET) ./...
 	GOOS=windows GOARCH=amd64 $(CROSS_VET) ./...
+	GOOS=linux GOARCH=386 $(CROSS_VET) ./...
 
 vulncheck: bin/govulncheck ## look for known vulnerabilities in the published modules; needs vuln.go.dev, or FLAGS="-db URL"
 	@failed=0; \

@@ -195,7 +195,7 @@ func (d database) testListPages(t *testing.T) {
 }
 
 func (d database) testDeletion(t *testing.T) {
-	const high = 1 << 52 // as after the clock was set back
+	const high uint64 = 1 << 52 // as after the clock was set back
 	ctx, url := t.Context(), d.url+"&table=deleted"
 	b := open(t, url, locker.Config{})
 	held := acquire(t, b, "held")

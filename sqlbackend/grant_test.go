@@ -115,7 +115,7 @@ func TestLateGrantIsBarred(t *testing.T) {
 }
 
 func (d database) testExpiredRowIsGranted(t *testing.T) {
-	const high = 1 << 52 // as after the clock was set back
+	const high uint64 = 1 << 52 // as after the clock was set back
 	b := open(t, d.url+"&table=expired", locker.Config{})
 	acquire(t, b, "k")
 	d.exec(t, fmt.Sprintf("UPDATE expired SET written_us = written_us - 60000000, token = %d WHERE lock_key = 'k'", high))

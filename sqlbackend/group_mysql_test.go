@@ -135,7 +135,7 @@ func (d database) setFloor(t *testing.T, table string, floor uint64) {
 }
 
 func (d database) testSharedRead(t *testing.T) {
-	const floor = 1 << 52 // as after the clock was set back
+	const floor uint64 = 1 << 52 // as after the clock was set back
 	network := newNetwork(t)
 	b := open(t, d.url+"&table=looked", locker.Config{Dial: network.DialContext})
 	acquire(t, b, "held")

@@ -151,7 +151,7 @@ func (d database) onApplicationPool(t *testing.T, table string) *sqlbackend.Back
 }
 
 func (d database) testGroupResults(t *testing.T) {
-	const high = 1 << 52 // as after the clock was set back
+	const high uint64 = 1 << 52 // as after the clock was set back
 	pooler := servertest.PgBouncer(t, d.server, "transaction")
 	for table, b := range map[string]*sqlbackend.Backend{
 		"direct": open(t, d.url+"&table=direct&max_conns=2", locker.Config{}),

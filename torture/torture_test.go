@@ -144,6 +144,7 @@ func TestCommand(t *testing.T) {
 // An interrupted or killed run leaves no process behind, not even a stopped one.
 func TestEnds(t *testing.T) {
 	servertest.Long(t)
+	servertest.RequireProc(t)
 	t.Parallel()
 	for _, s := range []syscall.Signal{syscall.SIGINT, syscall.SIGKILL} {
 		t.Run(s.String(), func(t *testing.T) {

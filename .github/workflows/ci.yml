@@ -72,6 +72,9 @@ jobs:
           - name: macOS
             runner: macos-latest
             unix-packages: ./filebackend ./internal/command/...
+          - name: Linux on arm64
+            runner: ubuntu-24.04-arm
+            unix-packages: ./filebackend ./internal/command/...
           - name: Windows
             runner: windows-latest
     runs-on: ${{ matrix.runner }}

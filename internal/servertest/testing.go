@@ -42,7 +42,7 @@ func use(tb testing.TB, name string, start func(context.Context) (*Server, error
 func Skip(tb testing.TB, name, reason string) {
 	tb.Helper()
 	Standard(tb)
-	known := []string{"redis", "etcd", "postgres", "mariadb", "mysql", "kubernetes", "s3", "containers", "history"}
+	known := []string{"redis", "etcd", "postgres", "mariadb", "mysql", "kubernetes", "s3", "containers", "history", "proc"}
 	for _, required := range strings.FieldsFunc(os.Getenv("LOCKER_TEST_REQUIRE"), func(r rune) bool { return r == ',' || r == ' ' }) {
 		if !slices.Contains(known, required) {
 			tb.Fatalf("LOCKER_TEST_REQUIRE names %q (supported: %s)", required, strings.Join(known, ", "))
@@ -52,6 +52,14 @@ func Skip(tb testing.TB, name, reason string) {
 		}
 	}
 	tb.Skip(reason)
+}
+
+// RequireProc skips a test that reads Linux's /proc, if there is none. In LOCKER_TEST_REQUIRE it is "proc".
+func RequireProc(tb testing.TB) {
+	tb.Helper()
+	if _, err := os.Stat("/proc/self/stat"); err != nil {
+		Skip(tb, "proc", "the test needs Linux's /proc: "+err.Error())
+	}
 }
 
 // Postgres is like [Redis], for StartPostgres.

@@ -33,6 +33,7 @@ var seed = flag.Uint64("seed", 1, "selects the generated invocations of TestComm
 // The outcomes must be equal, except as listed in [intended].
 func TestCommand(t *testing.T) {
 	servertest.Long(t)
+	servertest.RequireProc(t) // the job reads its environment there
 	if runtime.GOOS != "linux" {
 		t.Skip("the first release's file backend supports only Linux")
 	}

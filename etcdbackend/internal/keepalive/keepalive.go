@@ -1,8 +1,8 @@
 // Package keepalive sends lease keepalives over a pool of streams.
 //
 // The client library has no equivalent. Its KeepAlive hides when a request was sent, which a safe
-// deadline depends on. Its KeepAliveOnce opens a stream per call, and each stream costs a password
-// check on a server with authentication.
+// deadline depends on. Its KeepAliveOnce opens a stream per call, and each stream costs a login if
+// the client has a password.
 package keepalive
 
 import (

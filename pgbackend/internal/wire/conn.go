@@ -2,9 +2,9 @@
 //
 // Each statement is a single message of the simple query protocol. The server runs
 // idle_session_timeout only between complete exchanges, so a client of the extended protocol that
-// is partitioned between Parse and Sync would keep its session forever. pgconn pipelines only the
-// extended protocol and closes the connection when a context ends. This package therefore lets
-// pgconn connect and then takes over with Hijack.
+// is partitioned between Parse and Sync would keep its session beyond the TTL. pgconn pipelines
+// only the extended protocol, and by default closes the connection when a context ends. This package
+// therefore lets pgconn connect and then takes over with Hijack.
 //
 // A connection has one statement in flight until [Conn.Pipeline] is called. PgBouncer before 1.21
 // takes the first reply for the last, so a client that exits with several statements in flight

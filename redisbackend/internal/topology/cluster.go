@@ -24,8 +24,8 @@ type HashSlotsFunc = func(context.Context) ([]redis.ClusterSlot, error)
 
 // cluster is a Router for a Redis Cluster.
 //
-// It does not use redis.ClusterClient, which cannot keep WAIT on the connection of a redirected
-// write, makes a pipeline wait for its slowest node, and trusts any server at a known address.
+// It does not use redis.ClusterClient, which routes WAIT separately from the write that it should
+// confirm, makes a Pipeline wait for its slowest node, and trusts any server at a known address.
 type cluster struct {
 	cfg      transport.Config
 	seeds    []*transport.Node // for discovery only

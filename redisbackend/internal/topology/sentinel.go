@@ -35,8 +35,8 @@ const (
 
 // sentinel is a Router for the primary that Sentinels name.
 //
-// It asks all Sentinels at once and compares their replies, which go-redis's failover client does
-// not; see [choice]. It disconnects from a replaced primary at once, because a partitioned one would
+// It compares the replies of all Sentinels, while go-redis's failover client follows the first that
+// replies; see [choice]. It disconnects from a replaced primary at once, because a partitioned one would
 // go on renewing locks that its successor grants to others.
 type sentinel struct {
 	name      string

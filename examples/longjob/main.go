@@ -57,7 +57,7 @@ func run(ctx context.Context, out io.Writer) error {
 	importJob := job.Job{
 		Key: "import",
 		Recover: func(_ context.Context, run *job.Run) error {
-			say("%s gets the lock and recovers: the run of %s %s", run.Lock.Holder(), run.Previous.Holder, run.Previous.Outcome)
+			say("%s gets the lock and sees that %s did not finish", run.Lock.Holder(), run.Previous.Holder)
 			return nil
 		},
 		Work: func(ctx context.Context, run *job.Run) error {

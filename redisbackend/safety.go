@@ -99,7 +99,7 @@ package redisbackend
 //     been released or broken there, if the key is held, or during a quarantine. It never lowers the
 //     token. Checks: TestRepairNeedsAMajority, TestRepairEndsNoLaterThanTheVotes, TestLateRepair,
 //     TestRepairConditions, TestReleasedVoteIsNotRestored, TestServerWithoutDataAbstains.
-//   - A break of all votes goes by their request's ID, and needs a token that no former holder had. A
-//     minority's token does not count if a majority has a greater one. While no majority agrees, it
-//     counts if it is the greatest, or the time that the request proposed. Checks:
+//   - A break of all votes goes by their request's ID, and distrusts a minority's token, which may be
+//     a former holder's. That does not count if a majority has a greater one. While no majority agrees,
+//     it counts if it is the greatest, or the time that the request proposed. Checks:
 //     TestBreakDistrustsAFormerToken.

@@ -6,8 +6,10 @@ import (
 	"errors"
 	"net"
 	"slices"
+	"strconv"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -42,54 +44,76 @@ func TestMinorityThatRenewsViolatesExclusion(t *testing.T) {
 	}
 }
 
-// A leader that has lost its followers may renew until they could have elected another.
-func TestLeaderMayRenewDuringAnElection(t *testing.T) {
-	onFakeClock(t, func(t *testing.T) {
-		g := newGroup(groupFault{})
-		h := groupHarness(groupFault{})
-		h.Cluster = g.cluster()
-		h.Cluster.Election = 3 * h.TTL
-		h.Open = func(_ context.Context, net *Network) (locker.Locker, error) {
-			client := &groupClient{group: g, name: "group"}
-			var mu sync.Mutex
-			var lastMajority time.Time
-			return net.Wrap(with(client, net, func(f *faulty) {
-				lastMajority = time.Now()
-				f.extend = func(ctx context.Context, lease locker.Lease) (locker.Lease, error) {
-					mu.Lock()
-					defer mu.Unlock()
-					if _, err := g.serving(); err == nil {
-						lastMajority = time.Now()
-					}
-					if time.Since(lastMajority) < h.Cluster.Election {
-						return g.store.Locker().Extend(ctx, lease)
-					}
-					return client.Extend(ctx, lease)
+// renewingLeader is a cluster with a TTL of 1 s that goes on renewing for a while after it has lost its majority.
+func renewingLeader(election, while time.Duration) Harness {
+	g := newGroup(groupFault{})
+	h := Harness{TTL: time.Second, Cluster: g.cluster()}
+	h.Cluster.Election = election
+	h.Open = func(_ context.Context, net *Network) (locker.Locker, error) {
+		client := &groupClient{group: g, name: "group"}
+		var mu sync.Mutex
+		lastMajority := time.Now()
+		return net.Wrap(with(client, net, func(f *faulty) {
+			f.extend = func(ctx context.Context, lease locker.Lease) (locker.Lease, error) {
+				mu.Lock()
+				defer mu.Unlock()
+				if _, err := g.serving(); err == nil {
+					lastMajority = time.Now()
 				}
-			})), nil
-		}
-		wantClass(t, h, "majority-down", 0, "")
-	})
+				if time.Since(lastMajority) < while {
+					return g.store.Locker().Extend(ctx, lease)
+				}
+				return client.Extend(ctx, lease)
+			}
+		})), nil
+	}
+	return h
+}
+
+// A leader that has lost its followers may renew until they could have elected another.
+func TestOnlyALeaderMayRenewDuringAnElection(t *testing.T) {
+	for name, c := range map[string]struct {
+		election, renewsFor time.Duration
+		leaderless          bool
+		class               Class
+	}{
+		"within the election": {election: 3 * time.Second, renewsFor: 3 * time.Second},
+		"a long election":     {election: time.Minute},
+		"election is not set": {renewsFor: time.Second},
+		"beyond the election": {election: 3 * time.Second, renewsFor: time.Hour, class: Exclusion},
+		"leaderless":          {election: time.Minute, renewsFor: 3 * time.Second, leaderless: true, class: Exclusion},
+	} {
+		t.Run(name, func(t *testing.T) {
+			onFakeClock(t, func(t *testing.T) {
+				h := renewingLeader(c.election, c.renewsFor)
+				if c.leaderless {
+					h.Cluster.Leader = nil
+				}
+				wantClass(t, h, "majority-down", c.class, "a minority renewed")
+			})
+		})
+	}
+}
+
+// pretendToRenew reports success for every renewal, and no loss.
+func pretendToRenew(f *faulty) {
+	f.extend = func(ctx context.Context, lease locker.Lease) (locker.Lease, error) {
+		lease.Start = time.Now()
+		ctx, cancel := context.WithTimeout(ctx, lease.TTL/20)
+		defer cancel()
+		_, _ = f.Locker.Extend(ctx, lease)
+		return lease, nil
+	}
+	f.acquire = func(ctx context.Context, req locker.Request) (locker.Lease, error) {
+		req.Lost = nil
+		return f.Locker.Acquire(ctx, req)
+	}
 }
 
 // A check that waits for a lock's end must not take a renewal that keeps it for mere lateness.
 func TestLockThatOutlivesItsLeaseViolatesExclusion(t *testing.T) {
 	pretends := faultyLocker{
-		client: func() fault {
-			return func(f *faulty) {
-				f.extend = func(ctx context.Context, lease locker.Lease) (locker.Lease, error) {
-					lease.Start = time.Now()
-					ctx, cancel := context.WithTimeout(ctx, lease.TTL/20)
-					defer cancel()
-					_, _ = f.Locker.Extend(ctx, lease)
-					return lease, nil
-				}
-				f.acquire = func(ctx context.Context, req locker.Request) (locker.Lease, error) {
-					req.Lost = nil
-					return f.Locker.Acquire(ctx, req)
-				}
-			}
-		},
+		client:   func() fault { return pretendToRenew },
 		promises: func(caps *locker.Capabilities) { caps.ReportsLoss = false },
 	}
 	for _, name := range []string{"healthy-after-loss", "evicted", "break", "restart-without-data"} {
@@ -97,6 +121,27 @@ func TestLockThatOutlivesItsLeaseViolatesExclusion(t *testing.T) {
 			onFakeClock(t, func(t *testing.T) { wantClass(t, pretends.harness(t), name, Exclusion, "is still being renewed") })
 		})
 	}
+}
+
+// freesAtFailover declares that a failover can free its locks.
+type freesAtFailover struct{ locker.Locker }
+
+func (f freesAtFailover) Capabilities() locker.Capabilities {
+	caps := f.Locker.Capabilities()
+	caps.EarlyFree |= locker.EarlyFreeFailover
+	return caps
+}
+
+func TestLockThatOutlivesAFailoverViolatesExclusion(t *testing.T) {
+	onFakeClock(t, func(t *testing.T) {
+		h := groupHarness(groupFault{forgetsInPause: true})
+		open := h.Open
+		h.Open = func(ctx context.Context, net *Network) (locker.Locker, error) {
+			l, err := open(ctx, net)
+			return freesAtFailover{with(l, net, pretendToRenew)}, err
+		}
+		wantClass(t, h, "leader-paused", Exclusion, "is still being renewed")
+	})
 }
 
 func TestLeaderlessClusterIsToldToCopyLeases(t *testing.T) {
@@ -229,4 +274,56 @@ func TestTokenMustReachAMajority(t *testing.T) {
 			}
 		})
 	}
+}
+
+// sparingHarness has a correct lock on three stores. Its Release stops at a majority, and leaves the third vote to expire.
+func sparingHarness() Harness {
+	stores := []*membackend.Store{membackend.NewStore(), membackend.NewStore(), membackend.NewStore()}
+	var lastToken atomic.Uint64
+	h := Harness{TTL: 500 * time.Millisecond}
+	h.Cluster.Members = slices.Repeat([]Server{newGroup(groupFault{}).member(0)}, len(stores))
+	type vote struct {
+		server locker.Locker
+		lease  locker.Lease
+	}
+	release := func(ctx context.Context, votes []vote) (err error) {
+		for _, v := range votes[:min(2, len(votes))] {
+			err = errors.Join(err, v.server.Release(ctx, v.lease))
+		}
+		return err
+	}
+	h.Open = func(_ context.Context, network *Network) (locker.Locker, error) {
+		return with(stores[0].Locker(), network, func(f *faulty) {
+			f.opaque = true
+			f.acquire = func(ctx context.Context, req locker.Request) (locker.Lease, error) {
+				var votes []vote
+				for i, store := range stores {
+					link := counter{addr: &net.UnixAddr{Net: "unix", Name: strconv.Itoa(i)}}
+					if _, err := link.call(network, 0); err != nil {
+						continue
+					}
+					server := store.Locker()
+					if lease, err := server.Acquire(ctx, req); err == nil {
+						votes = append(votes, vote{server, lease})
+					}
+				}
+				if len(votes) < 2 {
+					return locker.Lease{}, errors.Join(locker.ErrHeld, release(ctx, votes))
+				}
+				lease := votes[0].lease
+				lease.Token, lease.State = lastToken.Add(1), votes
+				return lease, nil
+			}
+			f.extend = func(_ context.Context, lease locker.Lease) (locker.Lease, error) { return lease, nil }
+			f.release = func(ctx context.Context, lease locker.Lease) error {
+				votes, _ := lease.State.([]vote)
+				return release(ctx, votes)
+			}
+		}), nil
+	}
+	return h
+}
+
+func TestReleaseMayStopAtAMajority(t *testing.T) {
+	onFakeClock(t, func(t *testing.T) { wantClass(t, sparingHarness(), "token-range", 0, "") })
 }

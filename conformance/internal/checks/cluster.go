@@ -334,12 +334,13 @@ func (t *trial) evictedByFailover(observer locker.Locker, locks []*watched) {
 			if held {
 				continue
 			}
+			granted := time.Now()
 			evicted[i] = true
 			if next.Token <= lock.Token() {
 				t.Errorf(Fencing, "token %d is not greater than token %d after a failover",
 					next.Token, lock.Token())
 			}
-			t.endsBy(lock, time.Now().Add(t.TTL/3+2*t.soon()))
+			t.endsUnrenewed(lock, granted, granted.Add(t.TTL/3+2*t.soon()))
 			t.release(observer, next)
 			return
 		}

@@ -20,11 +20,10 @@ func majorityDown(t *trial) {
 	for _, i := range most {
 		m.kill(i)
 	}
-	// A leader may count on its followers until they could have elected another.
-	noMajority := time.Now().Add(t.Cluster.Election + t.slack)
+	noMajority := time.Now().Add(t.leaderGrace() + t.slack)
 	for lock.Err() == nil {
 		if t.journal.renewedSince(lock.Key(), lock.Token(), noMajority) {
-			t.Fatalf(Exclusion, "a minority renewed token %d, so a majority elsewhere could grant the key", lock.Token())
+			t.Fatalf(Exclusion, "a minority renewed token %d, %s", lock.Token(), t.minorityRisk())
 		}
 		ctx, cancel := t.timeout(t.TTL / 10)
 		if lease, err := observer.Acquire(ctx, t.request(lock.Key(), noWait)); err == nil {
@@ -61,6 +60,23 @@ func majorityDown(t *trial) {
 	}
 }
 
+// leaderGrace is how long a leader may count on followers that are down: until they could have elected
+// another. A harness need not set Election, so it is at least a TTL.
+func (t *trial) leaderGrace() time.Duration {
+	if t.Cluster.independent() {
+		return 0
+	}
+	return max(t.Cluster.Election, t.TTL)
+}
+
+func (t *trial) minorityRisk() string {
+	const risk = "so a majority elsewhere could grant the key"
+	if t.Cluster.independent() {
+		return risk
+	}
+	return risk + " (unless an election takes longer than Cluster.Election says)"
+}
+
 // minorityDoesNotRenew tries each way to renew a lease. A Client uses only one of them for a single lock.
 func (t *trial) minorityDoesNotRenew(holder locker.Locker, lease locker.Lease) {
 	ctx, cancel := t.timeout(t.TTL / 2)
@@ -72,7 +88,7 @@ func (t *trial) minorityDoesNotRenew(holder locker.Locker, lease locker.Lease) {
 		calls.Go(func() {
 			defer t.recovered()
 			if renewed, err := r.Extend(ctx, lease); err == nil && !renewed.Start.Before(began) {
-				t.Errorf(Exclusion, "a minority renewed token %d in %s, so a majority elsewhere could grant the key", lease.Token, r.method)
+				t.Errorf(Exclusion, "a minority renewed token %d in %s, %s", lease.Token, r.method, t.minorityRisk())
 			}
 		})
 	}
@@ -94,8 +110,8 @@ func (t *trial) eachMemberMissesAGrant(seen *tokens) {
 		clients[i] = l
 	}
 	for _, l := range clients {
-		// The previous release may not have reached every member that this client needs.
-		lease, _ := t.freeWithin(l, seen.key, time.Now(), t.freed(), ttl(t.long))
+		// The previous release may have stopped at a majority, and left a vote to expire.
+		lease, _ := t.freeWithin(l, seen.key, time.Now(), t.freed())
 		seen.granted(lease)
 		t.release(l, lease)
 	}

@@ -247,18 +247,26 @@ func (t *trial) acquireAgain(l locker.Locker, key string, change ...func(*locker
 	return lease
 }
 
+// seeded puts a key's tokens far ahead of the clocks, if the harness can.
+func (t *trial) seeded(key string) *tokens {
+	seen := &tokens{t: t, key: key}
+	if t.SeedToken == nil {
+		return seen
+	}
+	// The seed is odd, so that rounding changes it.
+	seen.last = uint64(time.Date(2100, 1, 1, 0, 0, 0, 0, time.UTC).UnixMicro()) + 1
+	t.outside("SeedToken", func(ctx context.Context) error { return t.SeedToken(ctx, key, seen.last) })
+	return seen
+}
+
 func tokenRange(t *trial) {
 	l, _ := t.open()
 	observer, _ := t.open()
 	key := t.key("")
-	seen := &tokens{t: t, key: key}
-	if t.SeedToken != nil {
-		// The seed is odd, so that rounding changes it.
-		seen.last = uint64(time.Date(2100, 1, 1, 0, 0, 0, 0, time.UTC).UnixMicro()) + 1
-		t.outside("SeedToken", func(ctx context.Context) error { return t.SeedToken(ctx, key, seen.last) })
-	} else {
+	if t.SeedToken == nil {
 		t.lacks("SeedToken")
 	}
+	seen := t.seeded(key)
 	for range 3 {
 		lease := t.acquire(l, key, ttl(t.long))
 		seen.granted(lease)
@@ -274,6 +282,9 @@ func tokenRange(t *trial) {
 		t.release(l, lease)
 	}
 	if t.Cluster.independent() {
+		// A minority may still have the long leases. Break then meets a member that has missed a grant.
+		key = t.key("majority")
+		seen = t.seeded(key)
 		t.eachMemberMissesAGrant(seen)
 	}
 

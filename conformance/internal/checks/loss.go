@@ -178,6 +178,9 @@ func (t *trial) evict(evictions ...eviction) {
 			t.Errorf(Fencing, "%s: token %d is not greater than the revoked token %d",
 				e.name, next.Token, lock.Token())
 		}
+		if e.reset { // only the new grant proves that the server has noticed the reset
+			t.endsAtDeadline(lock)
+		}
 		mustBeTold()
 		net.Heal()
 		if err := lock.Extend(t.ctx); !errors.Is(err, locker.ErrLost) {

@@ -312,6 +312,9 @@ func (s *suite) runTrial(ctx context.Context, t *trial) Result {
 // timeLimit is the watchdog of this trial. A repeat may have more to do than fits in the usual time.
 func (t *trial) timeLimit() time.Duration {
 	limit := t.watchdog() + t.check.extraTime + t.check.earlier.took
+	if t.check.needs&needMajority != 0 {
+		limit += t.leaderGrace()
+	}
 	if t.check.soaks {
 		limit += t.Soak + 2*t.freed() + t.caps.Fallback // in the end, a waiter must get its key
 		limit += t.Soak / 30                            // and a lease that is left to expire can outlast Soak

@@ -376,6 +376,7 @@ func TestClusterFailover(t *testing.T) {
 // another client acquires it. Otherwise it loses it once the primary stops by itself.
 func TestClusterIsolatedPrimary(t *testing.T) {
 	servertest.Long(t)
+	servertest.RequireIsolation(t)
 	t.Parallel()
 	for _, params := range []string{"?replicas=1", ""} {
 		t.Run(params, func(t *testing.T) {

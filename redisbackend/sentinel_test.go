@@ -366,6 +366,7 @@ func handedIn(t *testing.T, group *servertest.SentinelGroup, opts redisbackend.O
 // required replicas, and on whether the holder reaches the Sentinels.
 func TestSentinelIsolatedPrimary(t *testing.T) {
 	servertest.Long(t)
+	servertest.RequireIsolation(t)
 	t.Parallel()
 	const ttl = 2 * time.Second
 	for _, c := range []struct {

@@ -74,7 +74,7 @@ func features(t *testing.T, l locker.Locker) map[string]string {
 		"Lock survives a lost connection": word[caps.EarlyFree&locker.EarlyFreeDisconnect == 0],
 		"Lock survives a restart":         word[caps.EarlyFree&locker.EarlyFreeRestart == 0],
 		"Lock survives a failover":        word[caps.EarlyFree&locker.EarlyFreeFailover == 0],
-		"Tokens survive":                  tokensSurvive[caps.Fencing],
+		"Tokens keep increasing after":    tokensSurvive[caps.Fencing],
 
 		"Shared locks":                   word[caps.Shared],
 		"Handover":                       word[transfers],

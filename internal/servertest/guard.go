@@ -118,6 +118,7 @@ func (g *guard) start(command []string) (*process, error) {
 	}
 	defer log.Close()
 	cmd := exec.CommandContext(context.Background(), command[0], command[1:]...)
+	cmd.Env = append(os.Environ(), "LC_ALL=C") // on macOS, PostgreSQL does not start without a valid locale
 	cmd.Dir, cmd.Stdout, cmd.Stderr = g.folder, log, log
 	cmd.ExtraFiles = []*os.File{g.inUse}
 	cmd.SysProcAttr = inGroup(g.killer.Process.Pid, g.account)

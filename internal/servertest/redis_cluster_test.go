@@ -7,6 +7,7 @@ import (
 
 func TestRedisCluster(t *testing.T) {
 	Long(t)
+	RequireIsolation(t)
 	t.Parallel()
 	c := Cluster(t, ClusterOptions{Password: "s3cret"})
 	slot, err := c.SlotOf(t.Context(), "{k}")

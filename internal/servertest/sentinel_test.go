@@ -8,6 +8,7 @@ import (
 
 func TestSentinel(t *testing.T) {
 	Long(t)
+	RequireIsolation(t)
 	t.Parallel()
 	g := Sentinel(t, SentinelOptions{Password: "s3cret", SentinelPassword: "other"})
 	first, err := g.Primary(t.Context())

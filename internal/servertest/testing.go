@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"os"
+	"runtime"
 	"slices"
 	"strings"
 	"testing"
@@ -59,6 +60,14 @@ func RequireProc(tb testing.TB) {
 	tb.Helper()
 	if _, err := os.Stat("/proc/self/stat"); err != nil {
 		Skip(tb, "proc", "the test needs Linux's /proc: "+err.Error())
+	}
+}
+
+// RequireIsolation skips a test that isolates a member of a Redis Cluster or of a Sentinel group, except on Linux.
+func RequireIsolation(tb testing.TB) {
+	tb.Helper()
+	if runtime.GOOS != "linux" {
+		tb.Skip("an isolated Redis moves to a second loopback address, which only Linux has by default")
 	}
 }
 

@@ -95,7 +95,7 @@ func TestErrAfterASuspendNeedsNoGoroutine(t *testing.T) {
 		"Release":     func(l *locker.Lock, _ context.Context) error { return l.Release(context.Background()) },
 		"Extend":      func(l *locker.Lock, _ context.Context) error { return l.Extend(context.Background()) },
 	}
-	for name, send := range asks {
+	for name, ask := range asks {
 		t.Run(name, func(t *testing.T) {
 			bubble(t, func(t *testing.T) {
 				n := &napping{spy: newSpy(t)}
@@ -108,7 +108,7 @@ func TestErrAfterASuspendNeedsNoGoroutine(t *testing.T) {
 					t.Fatal("lost too early:", err)
 				}
 				n.suspend(1)
-				if send(l, bound) == nil {
+				if ask(l, bound) == nil {
 					t.Error("nil")
 				}
 				isLost(t, l.Err(), l, locker.ReasonExpired)

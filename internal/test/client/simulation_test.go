@@ -177,7 +177,7 @@ func (l *badLink) carry(ctx context.Context, act func()) error {
 	if err := ctx.Err(); err != nil {
 		return err
 	}
-	there, back, fault := l.upTo(400*time.Millisecond), l.upTo(400*time.Millisecond), l.upTo(100)
+	there, back, roll := l.upTo(400*time.Millisecond), l.upTo(400*time.Millisecond), l.upTo(100)
 	down := l.seed%4 != 0 && (time.Now().Unix()/5+int64(l.client))%3 == 0
 	l.mu.Lock()
 	calm := l.calm
@@ -185,15 +185,15 @@ func (l *badLink) carry(ctx context.Context, act func()) error {
 	switch {
 	case calm:
 		there, back = 0, 0
-	case fault < 4:
+	case roll < 4:
 		return errors.New("refused")
-	case down && fault < 50: // it never gets there
+	case down && roll < 50: // it never gets there
 		return silence(ctx, 5*time.Second)
 	case down:
 		there = 7 * time.Second
-	case fault < 14:
+	case roll < 14:
 		there = l.upTo(5 * time.Second)
-	case fault < 24: // it gets there, or will, but the answer is lost
+	case roll < 24: // it gets there, or will, but the answer is lost
 		go func() { time.Sleep(there); act() }()
 		return silence(ctx, l.upTo(time.Second))
 	}

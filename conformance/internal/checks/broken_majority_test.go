@@ -123,6 +123,19 @@ func TestLockThatOutlivesItsLeaseViolatesExclusion(t *testing.T) {
 	}
 }
 
+func TestLockThatOutlivesAResetViolatesExclusion(t *testing.T) {
+	pretends := faultyLocker{
+		client: always(func(f *faulty) {
+			f.Locker = with(f.Locker, f.net, sessions(false))
+			pretendToRenew(f)
+		}),
+		promises: freesOnDisconnect,
+	}
+	onFakeClock(t, func(t *testing.T) {
+		wantClass(t, pretends.harness(t), "evicted-by-reset", Exclusion, "is still being renewed")
+	})
+}
+
 // freesAtFailover declares that a failover can free its locks.
 type freesAtFailover struct{ locker.Locker }
 

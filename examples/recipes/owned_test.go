@@ -87,6 +87,7 @@ func TestRepeatsAreSuppressed(t *testing.T) {
 	playFaults(t, consumer(asAdvised), []fault[consumer]{
 		{name: "restart", play: restartAfterMessage, needsHandover: true, obvious: withMinHold, harm: errRepeated, harmedOn: "etcd"},
 		{name: "failure", play: failOnMessage, needsHandover: true},
+		{name: "death", play: dieOnMessage, needsHandover: true},
 	})
 }
 
@@ -102,6 +103,19 @@ func restartAfterMessage(f fleet, consume consumer) error {
 		return nil
 	}
 	return err
+}
+
+// The key of a consumer that dies during the work is free two TTLs later, so its message is not dropped.
+func dieOnMessage(f fleet, consume consumer) error {
+	dead, death := f.start(), errors.New("the consumer has died")
+	var died time.Time
+	wantIs(f.t, consume(f.t.Context(), dead.Client, f.key, func() error {
+		dead.kill()
+		died = time.Now()
+		return death
+	}), death)
+	time.Sleep(time.Until(died.Add(2 * fleetTTL)))
+	return consume(f.t.Context(), f.start().Client, f.key, func() error { return nil })
 }
 
 // A message whose handler has failed is no repeat.

@@ -85,6 +85,9 @@ func (l *RenewedLock) Release(ctx context.Context) error {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if l.detached != "" {
+		// Like Lock.Release, this must work after ctx is canceled.
+		ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), 10*time.Second)
+		defer cancel()
 		return l.client.Break(ctx, l.detached.Key(), l.detached.Token())
 	}
 	return l.lock.Release(ctx)

@@ -194,7 +194,9 @@ func TestReleaseAfterAFailedChangeOfTTL(t *testing.T) {
 		if held := store.Holdings(); len(held) != 1 || held[0].Remaining != time.Minute {
 			t.Errorf("the server has %+v, want the key for its previous TTL", held)
 		}
-		must(t, lock.Release(ctx))
+		canceled, cancel := context.WithCancel(ctx)
+		cancel()
+		must(t, lock.Release(canceled))
 		if held := store.Holdings(); len(held) > 0 {
 			t.Errorf("after Release, the server has %+v", held)
 		}

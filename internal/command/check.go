@@ -24,12 +24,12 @@ unsafe or a check fails. A check that finds needless load on the server
 passes with a warning.
 
 The suite uses only keys that start with conformance/, and removes them.
-Records of released locks may remain for two minutes. A run takes about 30
-times the TTL and at least 15 seconds. On PostgreSQL and MySQL it leaves half
-of the server's free connections alone, unless --at-once is raised. It then
-takes longer, and skips the checks that need more. A slow network or a busy
-machine can cause liveness failures: set CI=true to allow five times as much
-delay. On Kubernetes and S3 the suite uses fewer keys.
+Records of released locks may remain for two minutes. With the default TTL, a
+run takes a minute or two. On PostgreSQL and MySQL it leaves half of the
+server's free connections alone, unless --at-once is raised. It then takes
+longer, and skips the checks that need more. A slow network or a busy machine
+can cause liveness failures: set CI=true to allow five times as much delay.
+On Kubernetes and S3 the suite uses fewer keys.
 
 Examples:
   locker check --review redis://db1:6379

@@ -109,7 +109,7 @@ func work(text string, in io.Reader, out io.Writer) error {
 	w.say(kindReady, event{})
 	var work sync.WaitGroup
 	for hand := range hands {
-		luck := rand.New(rand.NewPCG(w.Seed, uint64(w.Worker<<32|w.Life<<8|hand)))
+		luck := rand.New(rand.NewPCG(w.Seed, uint64(w.Worker)<<32|uint64(w.Life<<8|hand)))
 		work.Go(func() {
 			allHands := w.Processes * hands
 			for i := ((w.Worker-1)*hands + hand) * len(w.Keys) / allHands; ctx.Err() == nil; i++ {

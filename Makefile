@@ -14,7 +14,7 @@ RELEASE := 2eec176
 # Without inlining and debug information, large servers compile sooner.
 QUICK_BUILD := -gcflags='all=-l -dwarf=false' -ldflags='-s -w'
 
-# What a test may not skip (see internal/servertest).
+# What a test may not skip (see internal/test/servertest).
 export LOCKER_TEST_REQUIRE ?= redis,etcd,postgres,mariadb,kubernetes,s3
 # By default, every test process sleeps for a second before it exits.
 export GORACE ?= atexit_sleep_ms=0
@@ -54,7 +54,7 @@ setup-long: setup bin/etcd-old bin/kube-apiserver bin/versitygw ## also build th
 TEST := CI=true go test -vet=off -parallel 4
 WITH_SERVERS := PATH="$(CURDIR)/bin:$$PATH" $(TEST) -race -shuffle=on -p 1 -timeout 20m
 LONG_TEST := LOCKER_TEST_LONG=1 $(WITH_SERVERS)
-# DEFERRED names the list of the tests that make test has left out (see internal/servertest/deferred.go).
+# DEFERRED names the list of the tests that make test has left out (see internal/test/servertest/deferred.go).
 REST_OF_TESTS := $(if $(DEFERRED),LOCKER_TEST_LONG=deferred $(WITH_SERVERS) -run "$$(sort -u $(DEFERRED) | paste -sd '|' -)",$(LONG_TEST))
 
 test-short: ## short tier: run the tests that need no server

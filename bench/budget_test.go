@@ -8,7 +8,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/locker/locker/internal/servertest"
+	"github.com/locker/locker/internal/test/servertest"
 )
 
 func TestDefaultRunCoversBudget(t *testing.T) {

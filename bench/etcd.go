@@ -16,7 +16,7 @@ import (
 	"go.uber.org/zap"
 
 	_ "github.com/locker/locker/etcdbackend"
-	"github.com/locker/locker/internal/servertest"
+	"github.com/locker/locker/internal/test/servertest"
 )
 
 // The server writes to its disk without waiting for it, so that the libraries are measured and not the disk.

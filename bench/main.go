@@ -21,7 +21,7 @@ import (
 	"slices"
 	"time"
 
-	"github.com/locker/locker/internal/servertest"
+	"github.com/locker/locker/internal/test/servertest"
 )
 
 func main() {

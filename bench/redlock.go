@@ -12,7 +12,7 @@ import (
 	"github.com/go-redsync/redsync/v4/redis/goredis/v9"
 	"github.com/redis/go-redis/v9"
 
-	"github.com/locker/locker/internal/servertest"
+	"github.com/locker/locker/internal/test/servertest"
 )
 
 // redlockSystem is five independent servers.

@@ -10,10 +10,10 @@ import (
 
 	"github.com/locker/locker"
 	"github.com/locker/locker/conformance"
-	"github.com/locker/locker/internal/servertest"
-	"github.com/locker/locker/internal/servertest/etcdtest"
-	"github.com/locker/locker/internal/servertest/pgtest"
-	"github.com/locker/locker/internal/servertest/redistest"
+	"github.com/locker/locker/internal/test/servertest"
+	"github.com/locker/locker/internal/test/servertest/etcdtest"
+	"github.com/locker/locker/internal/test/servertest/pgtest"
+	"github.com/locker/locker/internal/test/servertest/redistest"
 )
 
 // Without -run, the suites run only the checks that containers add to the tests of the same versions

@@ -22,10 +22,10 @@ import (
 	"github.com/testcontainers/testcontainers-go/log"
 	"github.com/testcontainers/testcontainers-go/network"
 
-	"github.com/locker/locker/internal/servertest"
-	"github.com/locker/locker/internal/servertest/etcdtest"
-	"github.com/locker/locker/internal/servertest/pgtest"
-	"github.com/locker/locker/internal/servertest/redistest"
+	"github.com/locker/locker/internal/test/servertest"
+	"github.com/locker/locker/internal/test/servertest/etcdtest"
+	"github.com/locker/locker/internal/test/servertest/pgtest"
+	"github.com/locker/locker/internal/test/servertest/redistest"
 )
 
 // guardOf makes a copy of this program the guard of that session, which it outlives. It reads from a pipe that only the

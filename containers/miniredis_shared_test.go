@@ -8,8 +8,8 @@ import (
 	"github.com/alicebob/miniredis/v2"
 
 	"github.com/locker/locker"
-	"github.com/locker/locker/internal/servertest"
-	"github.com/locker/locker/internal/servertest/redistest"
+	"github.com/locker/locker/internal/test/servertest"
+	"github.com/locker/locker/internal/test/servertest/redistest"
 )
 
 func TestMiniredisReaders(t *testing.T) {

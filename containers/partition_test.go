@@ -11,7 +11,7 @@ import (
 
 	"github.com/locker/locker"
 	"github.com/locker/locker/conformance"
-	"github.com/locker/locker/internal/servertest/redistest"
+	"github.com/locker/locker/internal/test/servertest/redistest"
 )
 
 // parted is the link of a client to several servers, of which it may stop to reach the far ones.

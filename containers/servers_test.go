@@ -18,9 +18,9 @@ import (
 	"github.com/testcontainers/testcontainers-go/modules/redis"
 	tcnetwork "github.com/testcontainers/testcontainers-go/network"
 
-	"github.com/locker/locker/internal/servertest"
-	"github.com/locker/locker/internal/servertest/etcdtest"
-	"github.com/locker/locker/internal/servertest/redistest"
+	"github.com/locker/locker/internal/test/servertest"
+	"github.com/locker/locker/internal/test/servertest/etcdtest"
+	"github.com/locker/locker/internal/test/servertest/redistest"
 	_ "github.com/locker/locker/sqlbackend/mysql"
 	_ "github.com/locker/locker/sqlbackend/postgres"
 )

@@ -15,7 +15,7 @@ import (
 
 	"github.com/locker/locker"
 	"github.com/locker/locker/etcdbackend"
-	"github.com/locker/locker/internal/servertest"
+	"github.com/locker/locker/internal/test/servertest"
 )
 
 // enableAuth adds the users root, writer and reader. The last two can access only the prefix.

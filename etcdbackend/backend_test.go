@@ -8,7 +8,7 @@ import (
 
 	"github.com/locker/locker"
 	"github.com/locker/locker/etcdbackend"
-	"github.com/locker/locker/internal/servertest"
+	"github.com/locker/locker/internal/test/servertest"
 )
 
 func TestUnusableClients(t *testing.T) {

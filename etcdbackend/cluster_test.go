@@ -13,8 +13,8 @@ import (
 
 	"github.com/locker/locker"
 	"github.com/locker/locker/etcdbackend"
-	"github.com/locker/locker/internal/servertest"
-	"github.com/locker/locker/internal/servertest/etcdtest"
+	"github.com/locker/locker/internal/test/servertest"
+	"github.com/locker/locker/internal/test/servertest/etcdtest"
 )
 
 func TestEndpointsOfTwoClusters(t *testing.T) {

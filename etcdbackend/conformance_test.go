@@ -7,8 +7,8 @@ import (
 	"testing"
 
 	"github.com/locker/locker/conformance"
-	"github.com/locker/locker/internal/servertest"
-	"github.com/locker/locker/internal/servertest/etcdtest"
+	"github.com/locker/locker/internal/test/servertest"
+	"github.com/locker/locker/internal/test/servertest/etcdtest"
 )
 
 func TestMain(m *testing.M) {

@@ -13,7 +13,7 @@ import (
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 
 	"github.com/locker/locker"
-	"github.com/locker/locker/internal/servertest"
+	"github.com/locker/locker/internal/test/servertest"
 )
 
 // A deposed leader acknowledges keepalives in its old term.

@@ -21,8 +21,8 @@ import (
 	"github.com/locker/locker/conformance"
 	"github.com/locker/locker/etcdbackend"
 	"github.com/locker/locker/internal/clock"
-	"github.com/locker/locker/internal/servertest"
-	"github.com/locker/locker/internal/servertest/etcdtest"
+	"github.com/locker/locker/internal/test/servertest"
+	"github.com/locker/locker/internal/test/servertest/etcdtest"
 )
 
 // eventTimeout bounds the wait for an event. It is well under the TTL of a test's requests, so that

@@ -17,9 +17,9 @@ import (
 
 	"github.com/locker/locker"
 	"github.com/locker/locker/conformance"
-	"github.com/locker/locker/internal/servertest"
-	"github.com/locker/locker/internal/servertest/etcdtest"
-	"github.com/locker/locker/internal/servertest/quiettest"
+	"github.com/locker/locker/internal/test/servertest"
+	"github.com/locker/locker/internal/test/servertest/etcdtest"
+	"github.com/locker/locker/internal/test/servertest/quiettest"
 )
 
 // gRPC captures stderr at start-up, so this test inspects a child process.

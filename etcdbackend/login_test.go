@@ -16,7 +16,7 @@ import (
 	"google.golang.org/grpc/credentials"
 
 	"github.com/locker/locker/etcdbackend"
-	"github.com/locker/locker/internal/servertest"
+	"github.com/locker/locker/internal/test/servertest"
 )
 
 // dialAsWriter builds a Backend on the application's client, which has a password and two endpoints.

@@ -12,7 +12,7 @@ import (
 
 	"github.com/locker/locker"
 	"github.com/locker/locker/etcdbackend"
-	"github.com/locker/locker/internal/servertest"
+	"github.com/locker/locker/internal/test/servertest"
 )
 
 // needs lists the reasons for which a member can refuse a transaction.

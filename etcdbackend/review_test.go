@@ -9,7 +9,7 @@ import (
 	"google.golang.org/grpc"
 
 	"github.com/locker/locker"
-	"github.com/locker/locker/internal/servertest"
+	"github.com/locker/locker/internal/test/servertest"
 )
 
 var wantFinding = servertest.WantFinding

@@ -10,7 +10,7 @@ import (
 
 	"github.com/locker/locker"
 	"github.com/locker/locker/internal/pace"
-	"github.com/locker/locker/internal/servertest/quiettest"
+	"github.com/locker/locker/internal/test/servertest/quiettest"
 )
 
 // third is an endpoint that only openWithThird's dialer knows.

@@ -13,8 +13,8 @@ import (
 
 	"github.com/locker/locker"
 	"github.com/locker/locker/conformance"
-	"github.com/locker/locker/internal/servertest"
-	"github.com/locker/locker/internal/servertest/etcdtest"
+	"github.com/locker/locker/internal/test/servertest"
+	"github.com/locker/locker/internal/test/servertest/etcdtest"
 )
 
 var errNoReply = errors.New("the test has kept the reply")

@@ -18,7 +18,7 @@ import (
 
 	"github.com/locker/locker"
 	"github.com/locker/locker/filebackend"
-	"github.com/locker/locker/internal/servertest"
+	"github.com/locker/locker/internal/test/servertest"
 )
 
 func request(key string) locker.Request {

@@ -18,7 +18,7 @@ import (
 	"github.com/locker/locker"
 	"github.com/locker/locker/conformance"
 	"github.com/locker/locker/filebackend"
-	"github.com/locker/locker/internal/servertest"
+	"github.com/locker/locker/internal/test/servertest"
 )
 
 // serveFolder makes this test program a process that conformance starts: it serves Lockers on that folder.

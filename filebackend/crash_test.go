@@ -17,7 +17,7 @@ import (
 
 	"github.com/locker/locker"
 	"github.com/locker/locker/filebackend"
-	"github.com/locker/locker/internal/servertest"
+	"github.com/locker/locker/internal/test/servertest"
 )
 
 // busyFolder makes this test program a process that takes, extends and releases locks of that folder without a pause.

@@ -16,7 +16,7 @@ import (
 
 	"github.com/locker/locker"
 	"github.com/locker/locker/filebackend"
-	"github.com/locker/locker/internal/servertest"
+	"github.com/locker/locker/internal/test/servertest"
 )
 
 // TestFullDisk: without room nothing is granted, what is held stays held, and can be released.

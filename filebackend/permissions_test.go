@@ -18,7 +18,7 @@ import (
 
 	"github.com/locker/locker"
 	"github.com/locker/locker/filebackend"
-	"github.com/locker/locker/internal/servertest"
+	"github.com/locker/locker/internal/test/servertest"
 )
 
 // tryFolder makes this test program a process that waits for the lock "shared" of that folder, holds it for a moment,

@@ -9,8 +9,8 @@ import (
 	"time"
 
 	"github.com/locker/locker/conformance"
-	"github.com/locker/locker/internal/servertest"
-	"github.com/locker/locker/internal/servertest/pgtest"
+	"github.com/locker/locker/internal/test/servertest"
+	"github.com/locker/locker/internal/test/servertest/pgtest"
 )
 
 // The mock replies as an API server does whose etcd is full.

@@ -8,7 +8,7 @@ import (
 
 	"github.com/locker/locker"
 	"github.com/locker/locker/casbackend"
-	"github.com/locker/locker/internal/servertest"
+	"github.com/locker/locker/internal/test/servertest"
 )
 
 // A real server shows no difference, because its resourceVersions repeat only after a loss of data.

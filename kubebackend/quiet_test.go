@@ -3,8 +3,8 @@ package kubebackend_test
 import (
 	"testing"
 
-	"github.com/locker/locker/internal/servertest"
-	"github.com/locker/locker/internal/servertest/quiettest"
+	"github.com/locker/locker/internal/test/servertest"
+	"github.com/locker/locker/internal/test/servertest/quiettest"
 )
 
 func TestQuietServiceLogsNothing(t *testing.T) {

@@ -8,7 +8,7 @@ import (
 
 	"github.com/locker/locker"
 	"github.com/locker/locker/conformance"
-	"github.com/locker/locker/internal/servertest"
+	"github.com/locker/locker/internal/test/servertest"
 	"github.com/locker/locker/membackend"
 )
 

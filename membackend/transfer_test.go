@@ -4,7 +4,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/locker/locker/internal/servertest"
+	"github.com/locker/locker/internal/test/servertest"
 	"github.com/locker/locker/membackend"
 )
 

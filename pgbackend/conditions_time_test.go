@@ -12,7 +12,7 @@ import (
 
 	"github.com/locker/locker"
 	"github.com/locker/locker/internal/clock"
-	"github.com/locker/locker/internal/servertest"
+	"github.com/locker/locker/internal/test/servertest"
 )
 
 // testClock is the system's clock with faults.

@@ -8,8 +8,8 @@ import (
 	"testing"
 
 	"github.com/locker/locker/conformance"
-	"github.com/locker/locker/internal/servertest"
-	"github.com/locker/locker/internal/servertest/pgtest"
+	"github.com/locker/locker/internal/test/servertest"
+	"github.com/locker/locker/internal/test/servertest/pgtest"
 )
 
 func TestMain(m *testing.M) {

@@ -14,7 +14,7 @@ import (
 
 	"github.com/locker/locker"
 	"github.com/locker/locker/internal/backend/outage"
-	"github.com/locker/locker/internal/servertest"
+	"github.com/locker/locker/internal/test/servertest"
 	"github.com/locker/locker/pgbackend/internal/query"
 	"github.com/locker/locker/pgbackend/internal/session"
 )

@@ -12,7 +12,7 @@ import (
 	"time"
 
 	"github.com/locker/locker"
-	"github.com/locker/locker/internal/servertest"
+	"github.com/locker/locker/internal/test/servertest"
 )
 
 // Calls that time out on a stalled session leave a bounded number of statements behind, and do not

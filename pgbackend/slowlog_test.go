@@ -8,7 +8,7 @@ import (
 	"testing"
 
 	"github.com/locker/locker"
-	"github.com/locker/locker/internal/servertest"
+	"github.com/locker/locker/internal/test/servertest"
 )
 
 func TestSlowQueryLog(t *testing.T) {

@@ -13,7 +13,7 @@ import (
 	"github.com/locker/locker"
 	"github.com/locker/locker/internal/backend/outage"
 	"github.com/locker/locker/internal/pace"
-	"github.com/locker/locker/internal/servertest"
+	"github.com/locker/locker/internal/test/servertest"
 	"github.com/locker/locker/pgbackend/internal/session"
 )
 

@@ -15,7 +15,7 @@ import (
 	"time"
 
 	"github.com/locker/locker"
-	"github.com/locker/locker/internal/servertest"
+	"github.com/locker/locker/internal/test/servertest"
 )
 
 // One session would take 20 s to serve each of the standbys once.

@@ -10,7 +10,7 @@ import (
 	"testing"
 
 	"github.com/locker/locker"
-	"github.com/locker/locker/internal/servertest"
+	"github.com/locker/locker/internal/test/servertest"
 )
 
 func TestBadURL(t *testing.T) {

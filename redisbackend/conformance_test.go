@@ -7,8 +7,8 @@ import (
 	"testing"
 
 	"github.com/locker/locker/conformance"
-	"github.com/locker/locker/internal/servertest"
-	"github.com/locker/locker/internal/servertest/redistest"
+	"github.com/locker/locker/internal/test/servertest"
+	"github.com/locker/locker/internal/test/servertest/redistest"
 )
 
 func TestMain(m *testing.M) {

@@ -3,7 +3,7 @@ package redisbackend_test
 import (
 	"testing"
 
-	"github.com/locker/locker/internal/servertest"
+	"github.com/locker/locker/internal/test/servertest"
 )
 
 // The conformance suites would delay the calls that these tests time, and keep Sentinels from agreeing.

@@ -9,8 +9,8 @@ import (
 	"time"
 
 	"github.com/locker/locker"
-	"github.com/locker/locker/internal/servertest"
-	"github.com/locker/locker/internal/servertest/redistest"
+	"github.com/locker/locker/internal/test/servertest"
+	"github.com/locker/locker/internal/test/servertest/redistest"
 	"github.com/locker/locker/redisbackend"
 )
 

@@ -13,8 +13,8 @@ import (
 	"time"
 
 	"github.com/locker/locker"
-	"github.com/locker/locker/internal/servertest"
-	"github.com/locker/locker/internal/servertest/redistest"
+	"github.com/locker/locker/internal/test/servertest"
+	"github.com/locker/locker/internal/test/servertest/redistest"
 )
 
 var faultsTime = flag.Duration("faults", 8*time.Second, "how long TestRedlockFaults goes on")

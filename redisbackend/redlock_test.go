@@ -15,8 +15,8 @@ import (
 	"github.com/redis/go-redis/v9"
 
 	"github.com/locker/locker"
-	"github.com/locker/locker/internal/servertest"
-	"github.com/locker/locker/internal/servertest/redistest"
+	"github.com/locker/locker/internal/test/servertest"
+	"github.com/locker/locker/internal/test/servertest/redistest"
 	"github.com/locker/locker/redisbackend"
 	"github.com/locker/locker/redisbackend/internal/script"
 	"github.com/locker/locker/redisbackend/internal/transport"

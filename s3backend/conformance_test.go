@@ -15,7 +15,7 @@ import (
 	"github.com/locker/locker/casbackend"
 	"github.com/locker/locker/conformance"
 	"github.com/locker/locker/conformance/storetest"
-	"github.com/locker/locker/internal/servertest"
+	"github.com/locker/locker/internal/test/servertest"
 	"github.com/locker/locker/s3backend"
 )
 

@@ -4,7 +4,7 @@ import (
 	"testing"
 
 	"github.com/locker/locker/internal/faketime"
-	"github.com/locker/locker/internal/servertest/outagetest"
+	"github.com/locker/locker/internal/test/servertest/outagetest"
 )
 
 func TestOutageEndsCalls(t *testing.T) {

@@ -11,7 +11,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/locker/locker/internal/servertest"
+	"github.com/locker/locker/internal/test/servertest"
 )
 
 var tortureTime = flag.Duration("torture", 15*time.Second, "duration of TestTorture")

@@ -9,7 +9,7 @@ import (
 	"testing"
 
 	"github.com/locker/locker"
-	"github.com/locker/locker/internal/servertest"
+	"github.com/locker/locker/internal/test/servertest"
 )
 
 // warnings is a slog.Handler that counts the warnings that name a commit level.

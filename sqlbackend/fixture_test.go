@@ -10,8 +10,8 @@ import (
 	"time"
 
 	"github.com/locker/locker"
-	"github.com/locker/locker/internal/servertest"
-	"github.com/locker/locker/internal/servertest/pgtest"
+	"github.com/locker/locker/internal/test/servertest"
+	"github.com/locker/locker/internal/test/servertest/pgtest"
 	"github.com/locker/locker/sqlbackend"
 	_ "github.com/locker/locker/sqlbackend/mysql"
 	_ "github.com/locker/locker/sqlbackend/postgres"

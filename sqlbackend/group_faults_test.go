@@ -19,7 +19,7 @@ import (
 
 	"github.com/locker/locker"
 	"github.com/locker/locker/casbackend"
-	"github.com/locker/locker/internal/servertest"
+	"github.com/locker/locker/internal/test/servertest"
 	"github.com/locker/locker/sqlbackend"
 )
 

@@ -13,7 +13,7 @@ import (
 
 	"github.com/locker/locker"
 	"github.com/locker/locker/casbackend"
-	"github.com/locker/locker/internal/servertest"
+	"github.com/locker/locker/internal/test/servertest"
 	"github.com/locker/locker/sqlbackend"
 )
 

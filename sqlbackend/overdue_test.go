@@ -9,7 +9,7 @@ import (
 
 	"github.com/locker/locker"
 	"github.com/locker/locker/conformance"
-	"github.com/locker/locker/internal/servertest"
+	"github.com/locker/locker/internal/test/servertest"
 )
 
 // inDoubt fails every acquire with an unknown outcome, as a reset does to the members of a group.

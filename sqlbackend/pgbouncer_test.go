@@ -6,7 +6,7 @@ import (
 	"testing"
 
 	"github.com/locker/locker"
-	"github.com/locker/locker/internal/servertest"
+	"github.com/locker/locker/internal/test/servertest"
 )
 
 // Until its first login to a database has succeeded, PgBouncer before 1.20 passes on the server's refusal

@@ -10,7 +10,7 @@ import (
 
 	"github.com/locker/locker"
 	"github.com/locker/locker/internal/pace"
-	"github.com/locker/locker/internal/servertest"
+	"github.com/locker/locker/internal/test/servertest"
 )
 
 // startBusyTable starts a target on which grants and releases share statements, because each worker

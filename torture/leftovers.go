@@ -18,7 +18,7 @@ import (
 	"github.com/locker/locker"
 	"github.com/locker/locker/conformance"
 	"github.com/locker/locker/internal/pace"
-	"github.com/locker/locker/internal/servertest"
+	"github.com/locker/locker/internal/test/servertest"
 )
 
 // leftovers checks that nothing is left on the servers. By now the workers have released their

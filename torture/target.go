@@ -17,7 +17,7 @@ import (
 	_ "github.com/locker/locker/etcdbackend"
 	_ "github.com/locker/locker/filebackend"
 	"github.com/locker/locker/internal/pace"
-	"github.com/locker/locker/internal/servertest"
+	"github.com/locker/locker/internal/test/servertest"
 	_ "github.com/locker/locker/kubebackend"
 	_ "github.com/locker/locker/pgbackend"
 	_ "github.com/locker/locker/redisbackend"

@@ -17,7 +17,7 @@ import (
 	"time"
 
 	"github.com/locker/locker/internal/pace"
-	"github.com/locker/locker/internal/servertest"
+	"github.com/locker/locker/internal/test/servertest"
 )
 
 // asProgram is the environment variable that makes the test binary run main.

@@ -6,7 +6,7 @@ import (
 	"sync"
 	"testing"
 
-	"github.com/locker/locker/internal/servertest"
+	"github.com/locker/locker/internal/test/servertest"
 )
 
 func TestCorrectStore(t *testing.T) {

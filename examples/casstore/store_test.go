@@ -12,7 +12,7 @@ import (
 	"github.com/locker/locker/casbackend"
 	"github.com/locker/locker/conformance"
 	"github.com/locker/locker/conformance/storetest"
-	"github.com/locker/locker/internal/servertest"
+	"github.com/locker/locker/internal/test/servertest"
 )
 
 func TestConformance(t *testing.T) {

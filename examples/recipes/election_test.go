@@ -27,7 +27,7 @@ import (
 	"github.com/locker/locker"
 	"github.com/locker/locker/conformance"
 	"github.com/locker/locker/examples/recipes"
-	"github.com/locker/locker/internal/servertest"
+	"github.com/locker/locker/internal/test/servertest"
 )
 
 // These are the defaults of Kubernetes' own controllers. The lease is also locker's default TTL.

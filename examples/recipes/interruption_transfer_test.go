@@ -20,7 +20,7 @@ import (
 
 	"github.com/locker/locker"
 	"github.com/locker/locker/conformance"
-	"github.com/locker/locker/internal/servertest"
+	"github.com/locker/locker/internal/test/servertest"
 	"github.com/locker/locker/membackend"
 	"github.com/locker/locker/pgbackend"
 	"github.com/locker/locker/sqlbackend"

@@ -13,7 +13,7 @@ import (
 	"github.com/locker/locker"
 	"github.com/locker/locker/conformance"
 	"github.com/locker/locker/examples/recipes"
-	"github.com/locker/locker/internal/servertest"
+	"github.com/locker/locker/internal/test/servertest"
 )
 
 type dialFunc = func(ctx context.Context, network, addr string) (net.Conn, error)

@@ -13,7 +13,7 @@ import (
 
 	"github.com/locker/locker"
 	"github.com/locker/locker/examples/recipes"
-	"github.com/locker/locker/internal/servertest"
+	"github.com/locker/locker/internal/test/servertest"
 	"github.com/locker/locker/membackend"
 	_ "github.com/locker/locker/sqlbackend/postgres"
 )

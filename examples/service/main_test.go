@@ -9,7 +9,7 @@ import (
 	"syscall"
 	"testing"
 
-	"github.com/locker/locker/internal/servertest"
+	"github.com/locker/locker/internal/test/servertest"
 )
 
 const asService = "LOCKER_TEST_AS_SERVICE"

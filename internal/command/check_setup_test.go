@@ -7,7 +7,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/locker/locker/internal/servertest"
+	"github.com/locker/locker/internal/test/servertest"
 )
 
 // newDatabase is a server on which the user app may create nothing.

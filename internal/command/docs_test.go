@@ -10,7 +10,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/locker/locker/internal/servertest"
+	"github.com/locker/locker/internal/test/servertest"
 )
 
 // recipe returns the first code block after a heading of a page of the manual.

@@ -9,7 +9,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/locker/locker/internal/servertest"
+	"github.com/locker/locker/internal/test/servertest"
 )
 
 // These tests stop a script while one of its steps runs. The shell dies at once, and the step is left in

@@ -14,8 +14,8 @@ import (
 	"testing"
 	"time"
 
-	"github.com/locker/locker/internal/servertest"
-	"github.com/locker/locker/internal/servertest/quiettest"
+	"github.com/locker/locker/internal/test/servertest"
+	"github.com/locker/locker/internal/test/servertest/quiettest"
 	"golang.org/x/sys/unix"
 )
 

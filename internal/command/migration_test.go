@@ -9,7 +9,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/locker/locker/internal/servertest"
+	"github.com/locker/locker/internal/test/servertest"
 )
 
 // migrationRecipe returns the manual's two parts: one creates the locks' database, and one migrates.

@@ -10,7 +10,7 @@ import (
 	"sync"
 	"testing"
 
-	"github.com/locker/locker/internal/servertest"
+	"github.com/locker/locker/internal/test/servertest"
 )
 
 // safeBreak revokes a minimum hold, which keeps the key locked. It returns the first lines that break prints.

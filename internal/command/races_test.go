@@ -10,7 +10,7 @@ import (
 	"testing"
 
 	"github.com/locker/locker"
-	"github.com/locker/locker/internal/servertest"
+	"github.com/locker/locker/internal/test/servertest"
 )
 
 // tappedReader calls received before it delivers data.

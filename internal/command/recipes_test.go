@@ -8,7 +8,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/locker/locker/internal/servertest"
+	"github.com/locker/locker/internal/test/servertest"
 )
 
 // schedulerRecipes returns the command line of each scheduler's recipe in the manual.

@@ -8,7 +8,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/locker/locker/internal/servertest"
+	"github.com/locker/locker/internal/test/servertest"
 )
 
 var (

@@ -9,7 +9,7 @@ import (
 
 	"github.com/locker/locker/internal/faketime"
 	"github.com/locker/locker/internal/renewal"
-	"github.com/locker/locker/internal/servertest"
+	"github.com/locker/locker/internal/test/servertest"
 )
 
 const (

@@ -6,7 +6,7 @@ import (
 	"context"
 	"time"
 
-	"github.com/locker/locker/internal/servertest"
+	"github.com/locker/locker/internal/test/servertest"
 	_ "github.com/locker/locker/s3backend"
 )
 

@@ -14,7 +14,7 @@ import (
 	"github.com/locker/locker"
 	"github.com/locker/locker/conformance/internal/faultnet"
 	"github.com/locker/locker/internal/faketime"
-	"github.com/locker/locker/internal/servertest"
+	"github.com/locker/locker/internal/test/servertest"
 )
 
 // faultyLocker is a backend with one planted bug, which the suite must catch.

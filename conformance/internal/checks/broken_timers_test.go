@@ -11,7 +11,7 @@ import (
 
 	"github.com/locker/locker"
 	"github.com/locker/locker/internal/pace"
-	"github.com/locker/locker/internal/servertest"
+	"github.com/locker/locker/internal/test/servertest"
 )
 
 // limitsExtend makes the server grant no more than limit returns, given the TTL of the lease's grant. If

@@ -10,7 +10,7 @@ import (
 
 	"github.com/locker/locker"
 	"github.com/locker/locker/conformance/internal/castest"
-	"github.com/locker/locker/internal/servertest"
+	"github.com/locker/locker/internal/test/servertest"
 )
 
 // plantedBugs lists the bugs of the CAS backend, a check that must catch each, and its report.

@@ -8,7 +8,7 @@ import (
 
 	"github.com/locker/locker"
 	"github.com/locker/locker/casbackend"
-	"github.com/locker/locker/internal/servertest"
+	"github.com/locker/locker/internal/test/servertest"
 )
 
 // storeBug is a bug that can be planted in a kvStore or its server.

@@ -9,7 +9,7 @@ import (
 	"time"
 
 	"github.com/locker/locker"
-	"github.com/locker/locker/internal/servertest"
+	"github.com/locker/locker/internal/test/servertest"
 )
 
 // lingering is a correct backend with batches, whose server keeps each lease beyond its TTL.

@@ -7,7 +7,7 @@ import (
 	"testing"
 
 	"github.com/locker/locker"
-	"github.com/locker/locker/internal/servertest"
+	"github.com/locker/locker/internal/test/servertest"
 )
 
 // hidesOutages ignores errors during a wait, and finally reports that the key is held.

@@ -8,7 +8,7 @@ import (
 	"time"
 
 	"github.com/locker/locker"
-	"github.com/locker/locker/internal/servertest"
+	"github.com/locker/locker/internal/test/servertest"
 )
 
 // queueBug is a bug that can be planted in a queueLocker or its server.

@@ -12,7 +12,7 @@ import (
 
 	"github.com/locker/locker"
 	"github.com/locker/locker/internal/faketime"
-	"github.com/locker/locker/internal/servertest"
+	"github.com/locker/locker/internal/test/servertest"
 )
 
 // editsLeases is a fault that changes every lease that Acquire returns.

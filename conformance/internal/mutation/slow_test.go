@@ -14,7 +14,7 @@ import (
 	"github.com/locker/locker"
 	"github.com/locker/locker/conformance/internal/checks"
 	"github.com/locker/locker/internal/faketime"
-	"github.com/locker/locker/internal/servertest"
+	"github.com/locker/locker/internal/test/servertest"
 )
 
 // A harness that is slow to resume its server makes the short pause a long one, which no lock survives.

@@ -8,7 +8,7 @@ import (
 	"time"
 
 	"github.com/locker/locker/internal/faketime"
-	"github.com/locker/locker/internal/servertest"
+	"github.com/locker/locker/internal/test/servertest"
 )
 
 func TestUnansweredPingClosesTheConnection(t *testing.T) {

@@ -10,7 +10,7 @@ import (
 	"testing"
 
 	"github.com/locker/locker/internal/backend/urlparam"
-	"github.com/locker/locker/internal/servertest"
+	"github.com/locker/locker/internal/test/servertest"
 )
 
 func TestReloaderUsesTheLastCompleteFiles(t *testing.T) {

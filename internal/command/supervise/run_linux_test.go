@@ -12,7 +12,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/locker/locker/internal/servertest"
+	"github.com/locker/locker/internal/test/servertest"
 )
 
 // Valid blocks the supervisor here, as a scan does on a busy host.

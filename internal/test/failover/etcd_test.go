@@ -6,8 +6,8 @@ import (
 	"testing"
 	"time"
 
-	"github.com/locker/locker/internal/servertest"
-	"github.com/locker/locker/internal/servertest/etcdtest"
+	"github.com/locker/locker/internal/test/servertest"
+	"github.com/locker/locker/internal/test/servertest/etcdtest"
 )
 
 func etcdCluster(t *testing.T, _ time.Duration) deployment {

@@ -8,7 +8,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/locker/locker/internal/servertest"
+	"github.com/locker/locker/internal/test/servertest"
 )
 
 var failovers = flag.Bool("failovers", false, "play the failovers, which takes about six minutes")

@@ -25,7 +25,7 @@ import (
 	"github.com/locker/locker"
 	"github.com/locker/locker/etcdbackend"
 	"github.com/locker/locker/filebackend"
-	"github.com/locker/locker/internal/servertest"
+	"github.com/locker/locker/internal/test/servertest"
 	"github.com/locker/locker/pgbackend"
 	"github.com/locker/locker/redisbackend"
 	"github.com/locker/locker/sqlbackend"

@@ -6,8 +6,8 @@ import (
 
 	"github.com/locker/locker"
 	_ "github.com/locker/locker/filebackend"
-	"github.com/locker/locker/internal/servertest"
-	_ "github.com/locker/locker/internal/servertest/redistest"
+	"github.com/locker/locker/internal/test/servertest"
+	_ "github.com/locker/locker/internal/test/servertest/redistest"
 	_ "github.com/locker/locker/membackend"
 	_ "github.com/locker/locker/sqlbackend/postgres"
 )

@@ -10,7 +10,7 @@ import (
 	"github.com/locker/locker"
 	"github.com/locker/locker/conformance"
 	_ "github.com/locker/locker/etcdbackend"
-	"github.com/locker/locker/internal/servertest"
+	"github.com/locker/locker/internal/test/servertest"
 	_ "github.com/locker/locker/pgbackend"
 	_ "github.com/locker/locker/redisbackend"
 )

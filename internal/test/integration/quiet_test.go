@@ -5,9 +5,9 @@ import (
 	"sync"
 	"testing"
 
-	"github.com/locker/locker/internal/servertest"
-	"github.com/locker/locker/internal/servertest/quiettest"
-	"github.com/locker/locker/internal/servertest/redistest"
+	"github.com/locker/locker/internal/test/servertest"
+	"github.com/locker/locker/internal/test/servertest/quiettest"
+	"github.com/locker/locker/internal/test/servertest/redistest"
 	"github.com/locker/locker/redisbackend"
 	_ "github.com/locker/locker/sqlbackend/mysql"
 )

@@ -14,8 +14,8 @@ import (
 	"github.com/locker/locker"
 	_ "github.com/locker/locker/filebackend"
 	"github.com/locker/locker/internal/lockurl"
-	"github.com/locker/locker/internal/servertest"
-	"github.com/locker/locker/internal/servertest/quiettest"
+	"github.com/locker/locker/internal/test/servertest"
+	"github.com/locker/locker/internal/test/servertest/quiettest"
 	_ "github.com/locker/locker/sqlbackend/mysql"
 	_ "github.com/locker/locker/sqlbackend/postgres"
 )

@@ -19,7 +19,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/locker/locker/internal/servertest"
+	"github.com/locker/locker/internal/test/servertest"
 )
 
 var seed = flag.Uint64("seed", 1, "chooses the faults and their delays, though not the timing of the workers")

@@ -13,7 +13,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/locker/locker/internal/servertest"
+	"github.com/locker/locker/internal/test/servertest"
 )
 
 var update = flag.Bool("update", false, "write the golden files instead of comparing with them")

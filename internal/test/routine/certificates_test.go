@@ -7,7 +7,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/locker/locker/internal/servertest"
+	"github.com/locker/locker/internal/test/servertest"
 )
 
 // The authority, the server's certificate and the client's are all replaced. This event needs

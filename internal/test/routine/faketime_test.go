@@ -10,7 +10,7 @@ import (
 	"time"
 
 	"github.com/locker/locker/internal/faketime"
-	"github.com/locker/locker/internal/servertest/pgtest"
+	"github.com/locker/locker/internal/test/servertest/pgtest"
 )
 
 // inFakeTime calls play on a fake clock, with a copy of d whose rival and scenes are on that clock too.

@@ -12,7 +12,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/locker/locker/internal/servertest"
+	"github.com/locker/locker/internal/test/servertest"
 )
 
 // A fault is what happens to the traffic on a connection.

@@ -4,8 +4,8 @@ import (
 	"testing"
 	"time"
 
-	"github.com/locker/locker/internal/servertest"
-	"github.com/locker/locker/internal/servertest/outagetest"
+	"github.com/locker/locker/internal/test/servertest"
+	"github.com/locker/locker/internal/test/servertest/outagetest"
 )
 
 // outageRows names the backends' limits in package outagetest.

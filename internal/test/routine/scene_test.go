@@ -10,7 +10,7 @@ import (
 	"time"
 
 	"github.com/locker/locker"
-	"github.com/locker/locker/internal/servertest"
+	"github.com/locker/locker/internal/test/servertest"
 )
 
 // sceneTimeout ends a scene that hangs. It is generous, so that only a bug exceeds it.

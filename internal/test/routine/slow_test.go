@@ -11,7 +11,7 @@ import (
 
 	"github.com/locker/locker"
 	"github.com/locker/locker/internal/backend/outage"
-	"github.com/locker/locker/internal/servertest"
+	"github.com/locker/locker/internal/test/servertest"
 )
 
 // The test is not parallel, because starting all servers at once could make other tests time out.

@@ -9,7 +9,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/locker/locker/internal/servertest"
+	"github.com/locker/locker/internal/test/servertest"
 )
 
 // TestSQLEvents plays the events that affect a whole database, on servers of their own.

@@ -11,7 +11,7 @@ import (
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/stdlib"
 
-	"github.com/locker/locker/internal/servertest"
+	"github.com/locker/locker/internal/test/servertest"
 	"github.com/locker/locker/pgbackend"
 	"github.com/locker/locker/sqlbackend"
 	_ "github.com/locker/locker/sqlbackend/mysql"

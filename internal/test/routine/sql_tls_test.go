@@ -7,7 +7,7 @@ import (
 	"testing"
 
 	"github.com/locker/locker"
-	"github.com/locker/locker/internal/servertest"
+	"github.com/locker/locker/internal/test/servertest"
 )
 
 // identity is a self-signed certificate. Each side presents it, and trusts nothing else.

@@ -16,7 +16,7 @@ import (
 
 	"github.com/locker/locker"
 	"github.com/locker/locker/etcdbackend"
-	"github.com/locker/locker/internal/servertest"
+	"github.com/locker/locker/internal/test/servertest"
 )
 
 // An upgrade is a cluster whose members all start on the old version, and the traffic on it.

@@ -5,7 +5,7 @@ import (
 	"fmt"
 	"testing"
 
-	"github.com/locker/locker/internal/servertest"
+	"github.com/locker/locker/internal/test/servertest"
 )
 
 var modelSeeds = flag.Int("model", 200, "how many seeds TestRedlockModel plays; make model plays 20,000")

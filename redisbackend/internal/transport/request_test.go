@@ -11,7 +11,7 @@ import (
 	"github.com/locker/locker/internal/backend"
 	"github.com/locker/locker/internal/backend/outage"
 	"github.com/locker/locker/internal/hint"
-	"github.com/locker/locker/internal/servertest"
+	"github.com/locker/locker/internal/test/servertest"
 	"github.com/locker/locker/redisbackend/internal/script"
 )
 

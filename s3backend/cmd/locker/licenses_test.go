@@ -7,7 +7,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/locker/locker/internal/servertest"
+	"github.com/locker/locker/internal/test/servertest"
 )
 
 // The downloads must include Go's license, also if they are built with a Go whose GOROOT has none.

@@ -11,7 +11,7 @@ import (
 	"time"
 
 	"github.com/locker/locker/internal/faketime"
-	"github.com/locker/locker/internal/servertest"
+	"github.com/locker/locker/internal/test/servertest"
 )
 
 var errRefused = errors.New("the login is refused")

@@ -9,7 +9,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/locker/locker/internal/servertest"
+	"github.com/locker/locker/internal/test/servertest"
 )
 
 // slowCloser opens connections whose Close waits until resume is closed.

@@ -15,7 +15,7 @@ import (
 
 	"github.com/locker/locker"
 	"github.com/locker/locker/internal/pace"
-	"github.com/locker/locker/internal/servertest"
+	"github.com/locker/locker/internal/test/servertest"
 )
 
 // VerifyHTTP is [Row.Verify] for a backend whose requests mock serves. Call it in fake time.

@@ -7,7 +7,7 @@ import (
 
 	"github.com/redis/go-redis/v9"
 
-	"github.com/locker/locker/internal/servertest"
+	"github.com/locker/locker/internal/test/servertest"
 )
 
 func init() { servertest.RegisterRedisDriver(send) } //nolint:gochecknoinits // like a driver of database/sql

@@ -18,7 +18,7 @@ import (
 	"github.com/locker/locker"
 	"github.com/locker/locker/conformance"
 	"github.com/locker/locker/etcdbackend"
-	"github.com/locker/locker/internal/servertest"
+	"github.com/locker/locker/internal/test/servertest"
 )
 
 // serveURL is the environment variable that makes a test binary serve Lockers for that URL, as a

@@ -25,7 +25,7 @@ const redisTimeout = 5 * time.Second
 // askRedis passes commands to the [RedisDriver], on a new connection. The network is "tcp" or "unix".
 func askRedis(ctx context.Context, network, addr, password string, commands ...[]string) (any, error) {
 	if redisDriver == nil {
-		return nil, fmt.Errorf("%w: import internal/servertest/redistest", errNoDriver)
+		return nil, fmt.Errorf("%w: import internal/test/servertest/redistest", errNoDriver)
 	}
 	conn, err := dialRedis(ctx, network, addr)
 	if err != nil {

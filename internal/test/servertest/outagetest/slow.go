@@ -10,7 +10,7 @@ import (
 
 	"github.com/locker/locker"
 	"github.com/locker/locker/internal/pace"
-	"github.com/locker/locker/internal/servertest"
+	"github.com/locker/locker/internal/test/servertest"
 )
 
 // ServesPatientCallers checks that callers who give up on a slow mock fail no call that has time. Call it

@@ -5,8 +5,8 @@ import (
 	"strings"
 	"testing"
 
-	_ "github.com/locker/locker/internal/servertest/pgtest"    // registers pgx for this package's tests
-	_ "github.com/locker/locker/internal/servertest/redistest" // and go-redis
+	_ "github.com/locker/locker/internal/test/servertest/pgtest"    // registers pgx for this package's tests
+	_ "github.com/locker/locker/internal/test/servertest/redistest" // and go-redis
 )
 
 // The package comment gives the reason for this rule.

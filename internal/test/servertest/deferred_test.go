@@ -10,7 +10,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/locker/locker/internal/servertest"
+	"github.com/locker/locker/internal/test/servertest"
 )
 
 func TestEachTestRunsInOneTier(t *testing.T) {

@@ -14,7 +14,7 @@ import (
 
 	"github.com/locker/locker"
 	"github.com/locker/locker/conformance"
-	"github.com/locker/locker/internal/servertest"
+	"github.com/locker/locker/internal/test/servertest"
 )
 
 // SentinelHarness returns a harness for a primary with two replicas. One replica must confirm each

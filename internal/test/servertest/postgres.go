@@ -255,7 +255,7 @@ func pingPostgres(ctx context.Context, host, port string) error {
 	query := url.Values{"host": {host}, "port": {port}, "sslmode": {"disable"}}
 	db, err := sql.Open("pgx", "postgres://postgres@/postgres?"+query.Encode())
 	if err != nil {
-		return fmt.Errorf("%w: import internal/servertest/pgtest or pgx's stdlib: %w", errNoDriver, err)
+		return fmt.Errorf("%w: import internal/test/servertest/pgtest or pgx's stdlib: %w", errNoDriver, err)
 	}
 	defer db.Close()
 	ctx, cancel := context.WithTimeout(ctx, time.Second)

@@ -12,7 +12,7 @@ import (
 
 	"github.com/locker/locker"
 	"github.com/locker/locker/internal/pace"
-	"github.com/locker/locker/internal/servertest"
+	"github.com/locker/locker/internal/test/servertest"
 )
 
 // Log collects what a logger writes at the default level.

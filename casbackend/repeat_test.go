@@ -8,7 +8,7 @@ import (
 
 	"github.com/locker/locker"
 	"github.com/locker/locker/internal/backend"
-	"github.com/locker/locker/internal/faketime"
+	"github.com/locker/locker/internal/test/faketime"
 )
 
 var errBlip = backend.Unavailable(fmt.Errorf("HTTP 503: %w", ErrTransient))

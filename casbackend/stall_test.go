@@ -6,8 +6,8 @@ import (
 	"testing"
 	"time"
 
-	"github.com/locker/locker/internal/faketime"
 	"github.com/locker/locker/internal/pace"
+	"github.com/locker/locker/internal/test/faketime"
 )
 
 // probedLimiter returns a Limiter whose probes take as long as latency says, and their count.

@@ -5,7 +5,7 @@ import (
 	"time"
 
 	"github.com/locker/locker/casbackend/internal/recent"
-	"github.com/locker/locker/internal/faketime"
+	"github.com/locker/locker/internal/test/faketime"
 )
 
 func TestSlowReplyIsForgotten(t *testing.T) {

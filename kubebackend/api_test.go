@@ -16,7 +16,7 @@ import (
 
 	"github.com/locker/locker"
 	"github.com/locker/locker/casbackend"
-	"github.com/locker/locker/internal/faketime"
+	"github.com/locker/locker/internal/test/faketime"
 	"github.com/locker/locker/kubebackend"
 )
 

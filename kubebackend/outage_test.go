@@ -3,7 +3,7 @@ package kubebackend_test
 import (
 	"testing"
 
-	"github.com/locker/locker/internal/faketime"
+	"github.com/locker/locker/internal/test/faketime"
 	"github.com/locker/locker/internal/test/servertest/outagetest"
 )
 

@@ -3,7 +3,7 @@ package s3backend_test
 import (
 	"testing"
 
-	"github.com/locker/locker/internal/faketime"
+	"github.com/locker/locker/internal/test/faketime"
 	"github.com/locker/locker/internal/test/servertest/outagetest"
 )
 

@@ -5,7 +5,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/locker/locker/internal/faketime"
+	"github.com/locker/locker/internal/test/faketime"
 )
 
 // The fake clock makes the printed times exact.

@@ -10,8 +10,8 @@ import (
 	"testing/synctest"
 	"time"
 
-	"github.com/locker/locker/internal/faketime"
 	"github.com/locker/locker/internal/renewal"
+	"github.com/locker/locker/internal/test/faketime"
 )
 
 // modes runs a test without and with batches. Limit is the bound on requests in flight.

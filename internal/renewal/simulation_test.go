@@ -7,8 +7,8 @@ import (
 	"testing"
 	"time"
 
-	"github.com/locker/locker/internal/faketime"
 	"github.com/locker/locker/internal/renewal"
+	"github.com/locker/locker/internal/test/faketime"
 	"github.com/locker/locker/internal/test/servertest"
 )
 

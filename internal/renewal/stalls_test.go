@@ -4,7 +4,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/locker/locker/internal/faketime"
+	"github.com/locker/locker/internal/test/faketime"
 )
 
 // The first request leaves after 5 s, and gets no reply.

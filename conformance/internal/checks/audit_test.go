@@ -5,7 +5,7 @@ import (
 	"testing"
 
 	"github.com/locker/locker"
-	"github.com/locker/locker/internal/faketime"
+	"github.com/locker/locker/internal/test/faketime"
 )
 
 func TestOnlyAnEventOfTheCheckExcusesAnOverlap(t *testing.T) {

@@ -5,7 +5,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/locker/locker/internal/faketime"
+	"github.com/locker/locker/internal/test/faketime"
 	"github.com/locker/locker/internal/test/servertest"
 )
 

@@ -4,7 +4,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/locker/locker/internal/faketime"
+	"github.com/locker/locker/internal/test/faketime"
 )
 
 // The server keeps each lease for longer than its TTL, and reports the true remaining time.

@@ -6,7 +6,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/locker/locker/internal/faketime"
+	"github.com/locker/locker/internal/test/faketime"
 )
 
 func TestDefaultAtOnceFitsTheMachine(t *testing.T) {

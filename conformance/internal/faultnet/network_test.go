@@ -12,7 +12,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/locker/locker/internal/faketime"
+	"github.com/locker/locker/internal/test/faketime"
 )
 
 // ack is a packet to which an echo does not reply.

@@ -9,7 +9,7 @@ import (
 	"time"
 
 	"github.com/locker/locker"
-	"github.com/locker/locker/internal/faketime"
+	"github.com/locker/locker/internal/test/faketime"
 )
 
 // fake is a Locker with one lock that never expires. It records the calls that reach it.

@@ -13,7 +13,7 @@ import (
 
 	"github.com/locker/locker"
 	"github.com/locker/locker/conformance/internal/checks"
-	"github.com/locker/locker/internal/faketime"
+	"github.com/locker/locker/internal/test/faketime"
 )
 
 // These bugs need the protocol of a harness in this package. Mutation found each of them first.

@@ -12,7 +12,7 @@ import (
 
 	"github.com/locker/locker"
 	"github.com/locker/locker/conformance/internal/checks"
-	"github.com/locker/locker/internal/faketime"
+	"github.com/locker/locker/internal/test/faketime"
 )
 
 func TestProxyErrorsAreNotAnswers(t *testing.T) {

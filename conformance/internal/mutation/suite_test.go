@@ -19,7 +19,7 @@ import (
 	"github.com/locker/locker/casbackend"
 	"github.com/locker/locker/conformance/internal/checks"
 	"github.com/locker/locker/examples/httplock"
-	"github.com/locker/locker/internal/faketime"
+	"github.com/locker/locker/internal/test/faketime"
 	"github.com/locker/locker/internal/test/servertest"
 	"github.com/locker/locker/membackend"
 )

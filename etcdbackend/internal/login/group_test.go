@@ -17,8 +17,8 @@ import (
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/test/bufconn"
 
-	"github.com/locker/locker/internal/faketime"
 	"github.com/locker/locker/internal/pace"
+	"github.com/locker/locker/internal/test/faketime"
 )
 
 // member refuses the token of each ping after a delay.

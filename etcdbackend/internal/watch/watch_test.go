@@ -9,7 +9,7 @@ import (
 	"go.etcd.io/etcd/api/v3/mvccpb"
 	clientv3 "go.etcd.io/etcd/client/v3"
 
-	"github.com/locker/locker/internal/faketime"
+	"github.com/locker/locker/internal/test/faketime"
 )
 
 // scripted is a clientv3.Watcher whose responses the test supplies.

@@ -11,9 +11,9 @@ import (
 	"github.com/locker/locker"
 	"github.com/locker/locker/internal/backend"
 	"github.com/locker/locker/internal/backend/outage"
-	"github.com/locker/locker/internal/faketime"
 	"github.com/locker/locker/internal/hint"
 	"github.com/locker/locker/internal/pace"
+	"github.com/locker/locker/internal/test/faketime"
 )
 
 // A server refuses requests while it is down, and otherwise replies after its latency.

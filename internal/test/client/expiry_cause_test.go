@@ -15,7 +15,7 @@ import (
 	"weak"
 
 	"github.com/locker/locker"
-	"github.com/locker/locker/internal/faketime"
+	"github.com/locker/locker/internal/test/faketime"
 )
 
 func TestExpirySaysWhy(t *testing.T) {

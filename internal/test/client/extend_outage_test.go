@@ -9,7 +9,7 @@ import (
 	"time"
 
 	"github.com/locker/locker"
-	"github.com/locker/locker/internal/faketime"
+	"github.com/locker/locker/internal/test/faketime"
 )
 
 // unavailableFor is an outage that begins now. A call that meets it fails after the backend's timeout.

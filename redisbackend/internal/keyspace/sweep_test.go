@@ -4,7 +4,7 @@ import (
 	"context"
 	"testing"
 
-	"github.com/locker/locker/internal/faketime"
+	"github.com/locker/locker/internal/test/faketime"
 	"github.com/locker/locker/redisbackend/internal/transport"
 )
 

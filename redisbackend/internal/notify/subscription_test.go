@@ -8,7 +8,7 @@ import (
 
 	"github.com/redis/go-redis/v9"
 
-	"github.com/locker/locker/internal/faketime"
+	"github.com/locker/locker/internal/test/faketime"
 	"github.com/locker/locker/internal/test/servertest"
 	"github.com/locker/locker/redisbackend/internal/transport"
 )

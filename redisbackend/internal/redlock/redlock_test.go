@@ -5,7 +5,7 @@ import (
 	"time"
 
 	"github.com/locker/locker/internal/clock"
-	"github.com/locker/locker/internal/faketime"
+	"github.com/locker/locker/internal/test/faketime"
 )
 
 // suspended is a clock whose monotonic reading stands still.

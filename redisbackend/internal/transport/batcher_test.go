@@ -13,8 +13,8 @@ import (
 	"github.com/redis/go-redis/v9"
 
 	"github.com/locker/locker/internal/backend"
-	"github.com/locker/locker/internal/faketime"
 	"github.com/locker/locker/internal/pace"
+	"github.com/locker/locker/internal/test/faketime"
 	"github.com/locker/locker/redisbackend/internal/script"
 )
 

@@ -78,7 +78,7 @@ TIERED = $(shell go list -f '{{.ImportPath}} {{.TestImports}} {{.XTestImports}}'
 # Packages run two at a time, with their own kind: tests on a fake clock keep a processor busy but do not mind delays,
 # and tests on servers mostly wait. Those that build programs or keep both processors busy run alone.
 FAKE_CLOCK := ./job ./conformance/internal/mutation ./internal/test/client
-ON_KUBERNETES := ./kubebackend ./internal/command ./torture
+ON_KUBERNETES := ./kubebackend ./internal/command ./internal/test/torture
 ALONE := ./redisbackend ./sqlbackend ./internal/test/compat ./internal/test/routine $(ON_KUBERNETES)
 import_paths = $(patsubst ./%,github.com/locker/locker/%,$(1))
 WAITING = $(filter-out $(call import_paths,$(FAKE_CLOCK) $(ALONE)),$(TIERED))
@@ -203,7 +203,7 @@ bench: setup ## compare with other libraries, on private servers, in one run; al
 	LOCKER_TEST_MYSQLD=$(MYSQLD) go -C bench run .
 
 torture: setup ## torture every backend for TIME=20s, all at the same time, or the locks at URL=…
-	go run ./torture $(if $(URL),-url '$(URL)') $(if $(TIME),-time $(TIME)) $(if $(SEED),-seed $(SEED))
+	go run ./internal/test/torture $(if $(URL),-url '$(URL)') $(if $(TIME),-time $(TIME)) $(if $(SEED),-seed $(SEED))
 
 model: ## run the Redlock model with 20,000 seeds
 	LOCKER_TEST_LONG=1 go test ./redisbackend/internal/redlock -count=1 -v -run '^TestRedlockModel' -model 20000

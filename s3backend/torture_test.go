@@ -28,14 +28,14 @@ func TestTorture(t *testing.T) {
 	}
 	module, dir := filepath.Join(root, "s3backend"), t.TempDir()
 	overlay, _ := json.Marshal(map[string]map[string]string{"Replace": {
-		filepath.Join(root, "torture", "s3.go"): filepath.Join(module, "testdata", "torture.go"),
+		filepath.Join(root, "internal", "test", "torture", "s3.go"): filepath.Join(module, "testdata", "torture.go"),
 	}})
 	if err := os.WriteFile(filepath.Join(dir, "overlay.json"), overlay, 0o600); err != nil {
 		t.Fatal(err)
 	}
 	program := filepath.Join(dir, "torture")
 	for _, args := range [][]string{
-		{"go", "build", "-race", "-buildvcs=false", "-overlay", filepath.Join(dir, "overlay.json"), "-o", program, "github.com/locker/locker/torture"},
+		{"go", "build", "-race", "-buildvcs=false", "-overlay", filepath.Join(dir, "overlay.json"), "-o", program, "github.com/locker/locker/internal/test/torture"},
 		{program, "-backend", "s3", "-time", tortureTime.String()},
 	} {
 		cmd := exec.CommandContext(t.Context(), args[0], args[1:]...)

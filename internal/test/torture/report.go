@@ -75,7 +75,7 @@ func (r *run) again() string {
 	if r.Broken != "" {
 		what += " -broken " + r.Broken
 	}
-	return fmt.Sprintf("go run ./torture %s -time %v -seed %d -processes %d -keys %d -ttl %v", what, r.Time, r.Seed, r.Processes, r.Keys, r.TTL)
+	return fmt.Sprintf("go run ./internal/test/torture %s -time %v -seed %d -processes %d -keys %d -ttl %v", what, r.Time, r.Seed, r.Processes, r.Keys, r.TTL)
 }
 
 // tells reports whether e helps to explain v: it concerns one of v's locks, or is a concurrent

@@ -15,7 +15,7 @@
 //
 // Usage:
 //
-//	go run ./torture [-url URL | -backend redis,etcd] [-time 20s] [-seed N]
+//	go run ./internal/test/torture [-url URL | -backend redis,etcd] [-time 20s] [-seed N]
 //
 // By default it starts private servers and tests the backends concurrently, except for kubernetes and
 // postgres-table-busy. With -url it uses an existing server, and injects faults only into its own

@@ -68,7 +68,7 @@ func TestBroken(t *testing.T) {
 			if code := report(&out, &out, "file", s, r, err); code != exitViolation {
 				t.Errorf("exit code %d", code)
 			}
-			for _, want := range []string{"BROKEN (seed 1): " + v.Kind, "rerun:    go run ./torture -backend file -broken " + name, " worker "} {
+			for _, want := range []string{"BROKEN (seed 1): " + v.Kind, "rerun:    go run ./internal/test/torture -backend file -broken " + name, " worker "} {
 				if !strings.Contains(out.String(), want) {
 					t.Errorf("the report does not say %q:\n%s", want, &out)
 				}

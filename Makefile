@@ -5,7 +5,7 @@
 .PHONY: help servers setup setup-long test-short test test-all test-long test-modules cover lint check vulncheck images mmdebstrap test-containers test-mysql test-matrix bench torture model mutate mutate-safety tidy update
 .NOTPARALLEL: # many tests depend on timing
 
-NESTED := bench containers examples/recipes internal/test/drivers lockerotel s3backend
+NESTED := bench examples/recipes internal/test/containers internal/test/drivers lockerotel s3backend
 # s3backend has a script in place of go mod tidy.
 PLAIN_MODULES := . $(filter-out s3backend,$(NESTED))
 PUBLISHED := . lockerotel s3backend
@@ -174,7 +174,7 @@ vulncheck: bin/govulncheck ## look for known vulnerabilities in the published mo
 	exit $$failed
 
 images: mmdebstrap ## build server images instead of pulling them (Debian, Ubuntu): all, or IMAGES="redis:7.0 …"
-	go -C containers run . images $(IMAGES)
+	go -C internal/test/containers run . images $(IMAGES)
 
 mmdebstrap:
 	@set -e; \
@@ -183,8 +183,8 @@ mmdebstrap:
 
 test-containers: ## run the tests in containers, on the images that LOCKER_TEST_{REDIS,ETCD,POSTGRES}_IMAGE name, or the defaults
 	@docker version --format 'Docker {{.Server.Version}}'
-	CGO_ENABLED=0 go -C containers run . images usual || $(MAKE) images IMAGES=usual
-	CI=true LOCKER_TEST_REQUIRE=containers go -C containers test -vet=off -race -shuffle=on -count=1 -timeout 30m .
+	CGO_ENABLED=0 go -C internal/test/containers run . images usual || $(MAKE) images IMAGES=usual
+	CI=true LOCKER_TEST_REQUIRE=containers go -C internal/test/containers test -vet=off -race -shuffle=on -count=1 -timeout 30m .
 
 # Oracle's MySQL comes from its image, unless you name a server of your own.
 UNPACKED_MYSQLD := $(if $(LOCKER_TEST_MYSQLD),,bin/mysql/mysqld)
@@ -197,7 +197,7 @@ test-mysql: $(UNPACKED_MYSQLD) ## run the suite and the tests of the SQL stateme
 	LOCKER_TEST_MYSQLD=$(MYSQLD) LOCKER_TEST_REQUIRE=mysql $(LONG_TEST) -run '$(MYSQL_TESTS)' ./sqlbackend
 
 test-matrix: mmdebstrap ## run them on every available version, and write docs/tested-versions.md; or on VERSIONS="redis:8 …"
-	go -C containers run . matrix $(VERSIONS)
+	go -C internal/test/containers run . matrix $(VERSIONS)
 
 bench: setup ## compare with other libraries, on private servers, in one run; also on MySQL, after make test-mysql
 	LOCKER_TEST_MYSQLD=$(MYSQLD) go -C bench run .

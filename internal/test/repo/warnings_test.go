@@ -104,7 +104,7 @@ func sourceWarnings(t *testing.T) map[string]string {
 
 // filesThatMayWarn leaves out most files, because parsing them all takes seconds under the race detector.
 func filesThatMayWarn(t *testing.T) (files []string) {
-	notForUsers := []string{"bench", "bin", "containers", "examples", "internal/test", "tools"}
+	notForUsers := []string{"bench", "bin", "examples", "internal/test", "tools"}
 	err := fs.WalkDir(os.DirFS("."), ".", func(file string, entry fs.DirEntry, err error) error {
 		switch {
 		case err != nil:

@@ -202,7 +202,7 @@ func (v version) fromModule(ctx context.Context, archive string) error {
 	const server = "go.etcd.io/etcd/server/v3"
 	folder := filepath.Dir(archive)
 	program := filepath.Join(folder, "etcd")
-	module := filepath.Join("..", "tools", "etcd") // has it with its sums
+	module := filepath.Join("..", "..", "..", "tools", "etcd") // has it with its sums
 	if pinned, err := output(ctx, "go", "-C", module, "list", "-m", "-f", "{{.Version}}", server); err != nil || pinned != v.module {
 		module = folder
 		if err := os.WriteFile(filepath.Join(folder, "go.mod"), []byte("module etcd\n\ngo 1.26\n"), 0o600); err != nil {

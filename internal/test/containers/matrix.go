@@ -13,7 +13,7 @@ import (
 )
 
 // document is the page that lists the results.
-const document = "../docs/tested-versions.md"
+const document = "../../../docs/tested-versions.md"
 
 const documentHead = `# Tested versions
 

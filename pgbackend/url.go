@@ -5,13 +5,14 @@ import (
 	"errors"
 
 	"github.com/locker/locker"
+	"github.com/locker/locker/internal/backend"
 	"github.com/locker/locker/internal/backend/pgurl"
 	"github.com/locker/locker/internal/backend/urlparam"
 )
 
 func init() {
-	locker.Register("postgres", open)
-	locker.Register("postgresql", open)
+	backend.Register("postgres", open)
+	backend.Register("postgresql", open)
 }
 
 func open(ctx context.Context, cfg locker.Config) (locker.Locker, error) {

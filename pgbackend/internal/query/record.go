@@ -5,6 +5,8 @@ import (
 	"strconv"
 	"strings"
 
+	"github.com/jackc/pgx/v5"
+
 	"github.com/locker/locker/internal/backend/pgrecord"
 )
 
@@ -19,7 +21,7 @@ type Records struct {
 func RecordsBeside(sequence, prefix string) Records {
 	r := Records{Table: "locker_records", prefix: prefix}
 	if schema, _, ok := strings.Cut(sequence, "."); ok {
-		r.Table = identifier(schema) + "." + r.Table
+		r.Table = pgx.Identifier{schema}.Sanitize() + "." + r.Table
 	}
 	return r
 }

@@ -108,7 +108,11 @@ func newBackend(ctx context.Context, client *clientv3.Client, opts Options, clk 
 	case strings.ContainsFunc(opts.Prefix, unicode.IsControl):
 		return nil, errors.New("the prefix contains control characters")
 	}
-	conn, gate := rpc.NewConn(client), backend.NewGate()
+	conn, err := rpc.NewConn(client)
+	if err != nil {
+		return nil, err
+	}
+	gate := backend.NewGate()
 	token := login.NewToken(client, gate)
 	conn.Token = token
 	b := &Backend{

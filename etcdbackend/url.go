@@ -111,7 +111,11 @@ func newClient(ctx context.Context, config clientv3.Config) (*clientv3.Client, e
 		return nil, err
 	}
 	defer client.Close()
-	if err := rpc.NewConn(client).Connect(ctx); err != nil {
+	conn, err := rpc.NewConn(client)
+	if err != nil {
+		return nil, err
+	}
+	if err := conn.Connect(ctx); err != nil {
 		return nil, err
 	}
 	return nil, login.ErrNoReply

@@ -8,7 +8,8 @@ import (
 	"google.golang.org/grpc/credentials/insecure"
 )
 
-// bareConn opens streams without the connection's interceptors. Its credentials, such as the token, apply.
+// bareConn opens streams without the connection's interceptors, because etcd's own logs in for each
+// stream (https://github.com/etcd-io/etcd/issues/15764). Its credentials, such as the token, apply.
 type bareConn struct{ *grpc.ClientConn }
 
 func (c bareConn) NewStream(
@@ -17,7 +18,7 @@ func (c bareConn) NewStream(
 	return bareStreamer()(ctx, desc, c.ClientConn, method, opts...)
 }
 
-// bareStreamer returns the function with which gRPC opens a stream after all interceptors, or nil. That
+// bareStreamer returns the function with which gRPC opens a stream after all interceptors. That
 // function serves any connection, but only an interceptor is given it. So this sets up one, and never dials.
 var bareStreamer = sync.OnceValue(func() (streamer grpc.Streamer) {
 	capture := func(
@@ -29,7 +30,7 @@ var bareStreamer = sync.OnceValue(func() (streamer grpc.Streamer) {
 	conn, err := grpc.NewClient("passthrough:///unused",
 		grpc.WithTransportCredentials(insecure.NewCredentials()), grpc.WithStreamInterceptor(capture))
 	if err != nil {
-		return nil
+		panic("etcdbackend: gRPC has refused constant options: " + err.Error())
 	}
 	defer conn.Close()
 	_, _ = conn.NewStream(context.Background(), &grpc.StreamDesc{}, "") // capture refuses it

@@ -45,9 +45,6 @@ func memberSeemsFrozen(ctx context.Context, client *clientv3.Client) bool {
 // ping waits for any reply to a read that needs the leader, as a login does. It bypasses the client's
 // interceptors, which would answer a refused token with a login.
 func ping(ctx context.Context, conn *grpc.ClientConn) {
-	if bareStreamer() == nil {
-		return
-	}
 	stream, err := bareConn{conn}.NewStream(ctx, &grpc.StreamDesc{}, pb.Cluster_MemberList_FullMethodName)
 	if err != nil {
 		return

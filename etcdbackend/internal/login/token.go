@@ -34,7 +34,7 @@ func NewToken(client *clientv3.Client, gate *backend.Gate) *Token {
 	_, shared := client.Auth.(sharedAuth)
 	t := &Token{client: client, eachLogsIn: hasPassword && !shared}
 	t.logins = &group{client: client, gate: gate, send: t.logIn}
-	t.bare.Store(hasPassword && bareStreamer() != nil)
+	t.bare.Store(hasPassword)
 	return t
 }
 

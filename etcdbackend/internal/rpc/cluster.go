@@ -119,9 +119,9 @@ func (c *Conn) clusterIDs(ctx context.Context) []uint64 {
 
 // identify returns the header of a reply from one endpoint, or nil.
 func (c *Conn) identify(ctx context.Context, endpoint string) *pb.ResponseHeader {
-	release, _ := c.holdEndpoints() // without the hold, Dial may only read an outdated name
+	c.endpoints.RLock()
 	conn, err := c.client.Dial(endpoint)
-	release()
+	c.endpoints.RUnlock()
 	if err != nil {
 		return nil
 	}

@@ -46,11 +46,9 @@ func (c *Conn) Redial(ctx context.Context) error {
 	return c.Err()
 }
 
-// resetBackoff makes gRPC dial at once, if that can be done safely.
+// resetBackoff makes gRPC dial at once.
 func (c *Conn) resetBackoff() {
-	release, held := c.holdEndpoints()
-	defer release()
-	if held {
-		c.client.ActiveConnection().ResetConnectBackoff()
-	}
+	c.endpoints.RLock()
+	defer c.endpoints.RUnlock()
+	c.client.ActiveConnection().ResetConnectBackoff()
 }

@@ -36,7 +36,8 @@ func refusedConn(t *testing.T) (_ *Conn, dials *atomic.Int32) {
 	})
 	servertest.Must(t, err)
 	t.Cleanup(func() { _ = client.Close() })
-	conn := NewConn(client)
+	conn, err := NewConn(client)
+	servertest.Must(t, err)
 	t.Cleanup(conn.Close)
 	client.ActiveConnection().Connect()
 	servertest.Eventually(t, "the first dial has failed", func() bool {
@@ -45,7 +46,6 @@ func refusedConn(t *testing.T) (_ *Conn, dials *atomic.Int32) {
 	return conn, dials
 }
 
-// This test fails if a new version of the client has no mutex that endpointsMutex can find.
 func TestRedialSkipsBackoff(t *testing.T) {
 	t.Parallel()
 	conn, dials := refusedConn(t)
@@ -54,6 +54,23 @@ func TestRedialSkipsBackoff(t *testing.T) {
 		t.Error("Redial has succeeded without a server")
 	}
 	servertest.Eventually(t, "the client dials again", func() bool { return dials.Load() > before })
+}
+
+// identify calls Dial with the client's mutex held. If Dial took it too, the two would deadlock with a
+// waiting SetEndpoints.
+func TestDialLeavesEndpointsMutexAlone(t *testing.T) {
+	t.Parallel()
+	conn, _ := refusedConn(t)
+	conn.endpoints.Lock()
+	defer conn.endpoints.Unlock()
+	var dialed atomic.Bool
+	go func() {
+		if member, err := conn.client.Dial("member:1"); err == nil {
+			_ = member.Close()
+		}
+		dialed.Store(true)
+	}()
+	servertest.Eventually(t, "Dial returns", dialed.Load)
 }
 
 // The race detector judges this test.

@@ -4,6 +4,8 @@ import (
 	"context"
 	"errors"
 	"testing"
+
+	"github.com/locker/locker/internal/builtin"
 )
 
 // A scheme that this module adds later must not break a program that already registers it.
@@ -16,25 +18,12 @@ func TestProgramsSchemeWins(t *testing.T) {
 		}
 		return nil, errProgram
 	}
-	builtin := openers.byScheme["mem"].open // the external tests import membackend
-	for name, order := range map[string][]func(context.Context, Config) (Locker, error){
-		"program first": {program, builtin},
-		"module first":  {builtin, program},
-	} {
-		t.Run(name, func(t *testing.T) {
-			defer delete(openers.byScheme, scheme)
-			for _, open := range order {
-				Register(scheme, open)
-			}
-			if _, err := Open(t.Context(), scheme+":locks"); !errors.Is(err, errProgram) {
-				t.Errorf("Open returned %v, want the error of the program's backend", err)
-			}
-			defer func() {
-				if recover() == nil {
-					t.Error("the program registered the scheme twice")
-				}
-			}()
-			Register(scheme, program)
-		})
+	module := func(context.Context, Config) (Locker, error) { return nil, errors.New("the module's backend") }
+	builtin.Openers.Store(scheme, module)
+	defer builtin.Openers.Delete(scheme)
+	Register(scheme, program)
+	defer delete(openers.byScheme, scheme)
+	if _, err := Open(t.Context(), scheme+":locks"); !errors.Is(err, errProgram) {
+		t.Errorf("Open returned %v, want the error of the program's backend", err)
 	}
 }

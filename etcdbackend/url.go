@@ -16,6 +16,7 @@ import (
 	"github.com/locker/locker"
 	"github.com/locker/locker/etcdbackend/internal/login"
 	"github.com/locker/locker/etcdbackend/internal/rpc"
+	"github.com/locker/locker/internal/backend"
 	"github.com/locker/locker/internal/backend/urlparam"
 )
 
@@ -39,8 +40,8 @@ var redialBackoff = backoff.Config{
 }
 
 func init() {
-	locker.Register("etcd", openWithAdvice)
-	locker.Register("etcds", openWithAdvice)
+	backend.Register("etcd", openWithAdvice)
+	backend.Register("etcds", openWithAdvice)
 }
 
 // openWithAdvice is open with the advice that applies only until a URL has worked once.

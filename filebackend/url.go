@@ -10,10 +10,11 @@ import (
 	"strings"
 
 	"github.com/locker/locker"
+	"github.com/locker/locker/internal/backend"
 	"github.com/locker/locker/internal/backend/urlparam"
 )
 
-func init() { locker.Register(name, fromURL) }
+func init() { backend.Register(name, fromURL) }
 
 func fromURL(ctx context.Context, cfg locker.Config) (locker.Locker, error) {
 	if err := checkURL(cfg.URL); err != nil {

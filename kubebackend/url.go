@@ -12,10 +12,11 @@ import (
 	"strings"
 
 	"github.com/locker/locker"
+	"github.com/locker/locker/internal/backend"
 	"github.com/locker/locker/internal/backend/urlparam"
 )
 
-func init() { locker.Register(scheme, openURL) }
+func init() { backend.Register(scheme, openURL) }
 
 // accountDir is where Kubernetes mounts a pod's service account.
 const accountDir = "/var/run/secrets/kubernetes.io/serviceaccount"

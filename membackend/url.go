@@ -7,10 +7,11 @@ import (
 	"sync"
 
 	"github.com/locker/locker"
+	"github.com/locker/locker/internal/backend"
 	"github.com/locker/locker/internal/backend/urlparam"
 )
 
-func init() { locker.Register("mem", open) }
+func init() { backend.Register("mem", open) }
 
 var stores sync.Map // of *Store by name
 

@@ -46,9 +46,9 @@ func init() {
 		{"redis+cluster", "rediss+cluster", kindCluster},
 		{"redlock", "redlocks", kindRedlock},
 	} {
-		locker.Register(s.plain, s.open)
+		backend.Register(s.plain, s.open)
 		if s.secure != "" {
-			locker.Register(s.secure, s.open)
+			backend.Register(s.secure, s.open)
 		}
 	}
 }

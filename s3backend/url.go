@@ -18,9 +18,10 @@ import (
 	"github.com/aws/smithy-go/logging"
 
 	"github.com/locker/locker"
+	"github.com/locker/locker/internal/backend"
 )
 
-func init() { locker.Register(scheme, open) }
+func init() { backend.Register(scheme, open) }
 
 const maxConns = 25 // one for each place of a casbackend.Limiter, and one for its probe
 

@@ -72,8 +72,8 @@ import (
 )
 
 func init() {
-	locker.Register("mysql", open)
-	locker.Register("mariadb", open)
+	backend.Register("mysql", open)
+	backend.Register("mariadb", open)
 }
 
 func open(ctx context.Context, cfg locker.Config) (locker.Locker, error) {

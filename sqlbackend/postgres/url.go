@@ -10,14 +10,15 @@ import (
 	"context"
 
 	"github.com/locker/locker"
+	"github.com/locker/locker/internal/backend"
 	"github.com/locker/locker/internal/backend/pgurl"
 	"github.com/locker/locker/sqlbackend"
 	"github.com/locker/locker/sqlbackend/internal/opener"
 )
 
 func init() {
-	locker.Register("postgres+table", open)
-	locker.Register("postgresql+table", open)
+	backend.Register("postgres+table", open)
+	backend.Register("postgresql+table", open)
 }
 
 func open(ctx context.Context, cfg locker.Config) (locker.Locker, error) {

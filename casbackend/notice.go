@@ -15,7 +15,7 @@ import (
 // This file stores the notices of package fairness.
 //
 // A notice is a record of its own, so that only holders write the lock's record. It has no TTL, so
-// every version of this package treats it as a free key, leaves it out of List and deletes it in time.
+// the rest of this package treats it as a free key, leaves it out of List and deletes it in time.
 // Its Holder is the token of the grant that the waiter saw last.
 
 func noticeKey(key string) string {

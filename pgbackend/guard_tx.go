@@ -30,7 +30,8 @@ type TxBeginner interface {
 // ends and fn does not return promptly, GuardedTx closes the connection, which ends the transaction.
 // Behind PgBouncer, that does not end a running statement that ignores the context.
 //
-// The function must not commit, and must return every error of its statements.
+// The function must not commit, and must return every error of its statements. Its transaction is a
+// wrapper, and not a *pgxpool.Tx.
 //
 // Do not nest GuardedTx, but pass the transaction down. An inner call with the same key waits for the
 // outer one. On a single connection, it commits the outer one's work.

@@ -54,7 +54,7 @@ func (d dialect) addChecksum(in *s3.PutObjectInput, body []byte) {
 // a conflict with itself.
 func (d dialect) configure(o *s3.Options) {
 	o.Retryer = aws.NopRetryer{}
-	o.DisableLogOutputChecksumValidationSkipped = true // older releases stored no checksum
+	o.DisableLogOutputChecksumValidationSkipped = true // a stored object may have none
 	if d.checksum != crc32Checksum {
 		o.RequestChecksumCalculation = aws.RequestChecksumCalculationWhenRequired
 		o.ResponseChecksumValidation = aws.ResponseChecksumValidationWhenRequired

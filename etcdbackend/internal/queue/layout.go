@@ -2,8 +2,7 @@
 //
 // A lock is a queue with one key per request, ordered by create revision. A writer holds the lock
 // when no entry is ahead of it, and a reader when no writer is. The revision is the fencing token.
-// Processes of different releases share queues, so the keys and values must not change. Those that
-// do not know readers take them for writers, and wait for them.
+// Processes of different releases share queues, so the keys and values must not change.
 package queue
 
 import (

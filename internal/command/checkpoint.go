@@ -10,6 +10,8 @@ import (
 	"net"
 	"os"
 	"path/filepath"
+	"slices"
+	"strings"
 
 	"github.com/urfave/cli/v3"
 
@@ -45,23 +47,23 @@ type (
 	}
 )
 
-func checkpointCommand(line *commandLine) *cli.Command {
+func checkpointCommand() *cli.Command {
 	return &cli.Command{
 		Name:        "checkpoint",
 		Usage:       "save progress from inside a job",
 		ArgsUsage:   "VALUE",
 		Description: checkpointHelp,
-		Action: func(ctx context.Context, _ *cli.Command) error {
-			socket := os.Getenv(socketVariable)
+		Action: func(ctx context.Context, cmd *cli.Command) error {
+			value, socket := cmd.Args().First(), os.Getenv(socketVariable)
 			switch {
-			case len(line.operands) != 1:
+			case cmd.NArg() != 1:
 				return usagef("expected one value; put it in quotes")
-			case len(line.operands[0]) > jobs.MaxCheckpoint:
-				return usagef("the checkpoint has %d bytes: the limit is %d", len(line.operands[0]), jobs.MaxCheckpoint)
+			case len(value) > jobs.MaxCheckpoint:
+				return usagef("the checkpoint has %d bytes: the limit is %d", len(value), jobs.MaxCheckpoint)
 			case socket == "":
 				return usagef("%s is not set; start the job with locker run --record", socketVariable)
 			}
-			reply, err := requestSave(ctx, socket, []byte(line.operands[0]))
+			reply, err := requestSave(ctx, socket, []byte(value))
 			switch {
 			case errors.Is(err, fs.ErrPermission):
 				return usagef("%v; only the user who runs locker can save a checkpoint", err)
@@ -74,6 +76,19 @@ func checkpointCommand(line *commandLine) *cli.Command {
 			return exitError(reply.Code)
 		},
 	}
+}
+
+// protectCheckpoint puts "--" before a checkpoint that the parser would take for an unknown flag. A
+// checkpoint is data, such as a cursor in base64, and may start with a dash only now and then.
+func protectCheckpoint(root *cli.Command, args []string) []string {
+	if namedCommand(root, args) != "checkpoint" || slices.Contains(args, "--") {
+		return args
+	}
+	last := len(args) - 1
+	if !strings.HasPrefix(strings.TrimSpace(args[last]), "-") || findFlag(root, flagName(args[last])) != nil {
+		return args
+	}
+	return slices.Concat(args[:last], []string{"--"}, args[last:])
 }
 
 func requestSave(ctx context.Context, socket string, checkpoint []byte) (reply saveReply, err error) {

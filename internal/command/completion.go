@@ -5,7 +5,6 @@ import (
 	"embed"
 	"fmt"
 	"os"
-	"slices"
 
 	"github.com/urfave/cli/v3"
 )
@@ -31,8 +30,8 @@ func isCompletionRequest(args []string) bool {
 // and completionFlag. It does not parse them, because Bash splits a URL into several words.
 func completionRequest(root *cli.Command, args []string) (request []string) {
 	typed := args[:len(args)-1]
-	if i := slices.IndexFunc(typed, func(word string) bool { return root.Command(word) != nil }); i >= 0 {
-		request = append(request, typed[i])
+	if name := namedCommand(root, typed); name != "" {
+		request = append(request, name)
 	}
 	if len(typed) > 0 && typed[len(typed)-1] == "-" {
 		request = append(request, "-")

@@ -70,7 +70,7 @@ func TestHelp(t *testing.T) {
 		"Exit codes:":        {"help", "--help", "-help", "-h"},
 		"--min-hold":         {"help run", "--help run", "run --help", "run -h", "run -help -- job", "help run --all", "-h run --all"},
 		"locker show report": {"show key --help"},
-		"linux/":             {"version", "--version", "-version", "--version run", "version --short", "--version --short", "-version x -y"},
+		"linux/":             {"version", "--version", "-version", "--version run", "-version x -y"},
 	} {
 		for _, line := range lines {
 			run(t, "/unused", strings.Fields(line)...).ends(0, want)

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"regexp"
+	"slices"
 	"strings"
 	"time"
 
@@ -40,6 +41,27 @@ func flagError(_ context.Context, cmd *cli.Command, err error, _ bool) error {
 	commandName = cmd.FullName()
 	text := strings.Replace(err.Error(), "flag provided but not defined:", "unknown flag", 1)
 	return usagef("%s", regexp.MustCompile(`flag -(\w[\w-])`).ReplaceAllString(text, "flag --$1"))
+}
+
+// flagName returns the name in a word such as "--key=value", or "" if it starts with no dash.
+// Like the parser, it ignores white space around the word.
+func flagName(word string) string {
+	word, ok := strings.CutPrefix(strings.TrimSpace(word), "-")
+	if !ok {
+		return ""
+	}
+	name, _, _ := strings.Cut(strings.TrimPrefix(word, "-"), "=")
+	return name
+}
+
+// findFlag returns the flag of cmd or the global flag that has the given name, or nil.
+func findFlag(cmd *cli.Command, name string) cli.Flag {
+	for _, f := range slices.Concat(cmd.Flags, cmd.Root().Flags, []cli.Flag{cli.HelpFlag}) {
+		if slices.Contains(f.Names(), name) {
+			return f
+		}
+	}
+	return nil
 }
 
 // durationFlag is a flag whose value is parsed by parseDuration.

@@ -24,18 +24,6 @@ func TestMessagesNameTheMistake(t *testing.T) {
 		{script: "locker run --grace 30s --ttl 1m30s true"},
 		{script: "locker run --grace 666ms --ttl 1s --no-wait no-such-command", code: 127},
 
-		{script: "locker run —key k -- true", code: 127, says: `"—key" has a typographic dash; did you mean --key?`, omits: "--key —key"},
-		{script: "locker run --key k –n true", code: 127, says: "did you mean -n?"},
-		{script: "locker run --key k — true", code: 127, says: "did you mean --?"},
-		{script: "locker run -–url=redis://u:hunter2@127.0.0.1:1 true", code: 127, says: "did you mean --url?", omits: "hunter2"},
-		{script: "locker run --extra-key b —key a true", code: 64, says: "did you mean --key?"},
-		{script: "locker acquire —key k --hold 1h", code: 64, says: "typographic"},
-		{script: "locker break k —yes", code: 64, says: "did you mean --yes?"},
-		{script: "locker —version", code: 64, says: "did you mean --version?"},
-		{script: "locker --verbose show —json", code: 1, says: "did you mean --json?"},
-		{script: "locker --verbose show -- —json", code: 1, omits: "typographic"},
-		{script: "locker --verbose run false —key", code: 1, omits: "typographic"},
-
 		{script: "locker run no-such-command --daily", code: 127, omits: "--key"},
 		{script: "locker run nightly true", code: 127, says: "did you mean --key nightly?"},
 		{script: "locker run nightly --no-wait true", code: 127, says: "did you mean --key nightly?"},

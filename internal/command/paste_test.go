@@ -59,7 +59,8 @@ func TestCommandOfASafeBreakCanBePasted(t *testing.T) {
 		test(key, func(t *testing.T) {
 			locks := lockFolder(t)
 			line := safeBreak(t, "file://"+locks, key, 2)[1]
-			paste(t, shell, lockFolder(t), line+" --url file://"+locks).ends(0, "revoked: ")
+			line = strings.Replace(line, " break ", " break --url file://"+locks+" ", 1)
+			paste(t, shell, lockFolder(t), line).ends(0, "revoked: ")
 			run(t, locks, "show", "--", key).ends(exitNo, "is free")
 		})
 	}

@@ -89,11 +89,14 @@ func (r *revocation) printStillLocked(doing string) {
 	case r.url == "":
 		message += ", with the same LOCKER_URL"
 	case lockurl.Redact(r.url) != r.url:
-		message += "; add your --url, which is not shown because of its password"
+		message += "; add your --url before any -- (it is not shown because of its password)"
 	default:
 		command += " --url " + shellword.Quote(r.url)
 	}
-	printWithCommand(message, command+" -- "+shellword.Quote(key))
+	if strings.HasPrefix(strings.TrimSpace(key), "-") { // for other keys, a flag can be added at the end
+		command += " --"
+	}
+	printWithCommand(message, command+" "+shellword.Quote(key))
 }
 
 // shortBound rounds d up to seconds, or to minutes if it is long.

@@ -109,7 +109,7 @@ type runOptions struct {
 	path string   // of its program
 }
 
-func runCommand(line *commandLine) *cli.Command {
+func runCommand() *cli.Command {
 	var o runOptions
 	script := &cli.StringFlag{
 		Name: "command", Aliases: []string{"c"}, OnlyOnce: true,
@@ -122,6 +122,7 @@ func runCommand(line *commandLine) *cli.Command {
 		Description:               runHelp,
 		Flags:                     slices.Concat(o.flags(), o.recordFlags(), []cli.Flag{script}),
 		CustomHelpTemplate:        groupedHelp,
+		StopOnNthArg:              new(1), // everything from the job's name on belongs to the job
 		UseShortOptionHandling:    true,
 		DisableSliceFlagSeparator: true, // keys may contain commas
 		Action: func(ctx context.Context, cmd *cli.Command) error {
@@ -129,7 +130,7 @@ func runCommand(line *commandLine) *cli.Command {
 				printMessage("not supported on %s, where locker cannot stop a command that loses its lock", runtime.GOOS)
 				return exitError(exitCannotRun)
 			}
-			if err := o.parse(line); err != nil {
+			if err := o.parse(cmd); err != nil {
 				return err
 			}
 			t, err := sharedTarget(cmd)
@@ -213,10 +214,9 @@ func (o *runOptions) flags() []cli.Flag {
 }
 
 // parse validates the command line and fills in defaults.
-func (o *runOptions) parse(line *commandLine) (err error) {
-	cmd := line.command
-	o.argv = line.operands
-	if err := cmp.Or(line.checkRun(), o.checkRanges(cmd), o.parseRecord(line)); err != nil {
+func (o *runOptions) parse(cmd *cli.Command) (err error) {
+	o.argv = cmd.Args().Slice()
+	if err := cmp.Or(checkValues(cmd), checkJob(cmd), o.checkRanges(cmd), o.parseRecord(cmd)); err != nil {
 		return err
 	}
 	if o.shared && o.record {
@@ -236,7 +236,7 @@ func (o *runOptions) parse(line *commandLine) (err error) {
 	if err := o.parseKeys(cmd); err != nil {
 		return err
 	}
-	o.path, err = line.lookPath(o.argv[0])
+	o.path, err = lookPath(cmd, o.argv[0])
 	return err
 }
 

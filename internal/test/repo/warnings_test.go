@@ -38,7 +38,6 @@ var indirectWarnings = map[string][]textSource{
 	"internal/command/log.go: record.Message":                       nil, // from the library
 	"internal/command/output.go: format":                            nil, // from advise
 	"internal/command/output.go: text":                              nil, // from advise
-	"internal/command/typographic.go: hint":                         {{"internal/command/typographic.go", "dashHint"}},
 	"job/advice.go: w.message":                                      {{"job/advice.go", ""}},
 	"open.go: warning":                                              urlWarnings,
 	"pgbackend/backend.go: b.noSequenceWarning()":                   {{"pgbackend/review.go", "noSequenceWarning"}},

@@ -140,7 +140,7 @@ func TestSilentPostgresHostsAreSkipped(t *testing.T) {
 
 func TestStrayQuoteIsReportedInAScript(t *testing.T) {
 	t.Parallel()
-	for ending, want := range map[string]int{`"`: 1, "'": 1, "”": 1, "%22": 0, `:"prod"`: 0} {
+	for ending, want := range map[string]int{`"`: 1, "'": 1, "”": 1, "%22": 0, "'s": 0} {
 		s := run(t, "/unused", "run", "--url", "file://"+lockFolder(t)+"/app"+ending, "--", "true")
 		s.ends(exitOK, "")
 		if strings.Count(s.output(), "\n") != want || strings.Count(s.output(), "stray quote") != want {
@@ -156,8 +156,7 @@ func TestPastedParametersAreReported(t *testing.T) {
 		{"app:?db=1", "--verbose=false", "second ?"},
 		{"app:?db=1", "--verbose", "second ?"},
 		{"app:%3Fdb=1", "--verbose", ""},
-		{`"app:"`, "--verbose=false", ""},
-		{`"app:"`, "--verbose", "is in quotes"},
+		{`"app:"`, "--verbose=false", "stray quote"},
 	} {
 		s := run(t, "/unused", "run", c.flag, "--url", "redis://"+server.Addr+"?prefix="+c.prefix, "--key", t.Name(), "true")
 		s.ends(exitOK, c.want)

@@ -55,37 +55,19 @@ func TestSecondQuestionMark(t *testing.T) {
 func TestQuotesInANamespace(t *testing.T) {
 	prefixes := []string{"redis://h?prefix=", "redlock://a,b,c?db=1&prefix=", "redis+unix:///s?prefix=", "postgres://h/db?prefix="}
 	paths := []string{"etcd://h/", "s3://bucket/", "file:///"}
-	for name, want := range map[string]string{
-		"app:”":        "stray quote",
-		"app:“":        "stray quote",
-		"app:’":        "stray quote",
-		"app:»":        "stray quote",
-		`app:"prod""`:  "stray quote",
-		"bob’s’":       "stray quote",
-		`"app:"`:       "is in quotes",
-		"'app:'":       "is in quotes",
-		"“app:”":       "is in quotes",
-		"„app:“":       "is in quotes",
-		"'bob's'":      "is in quotes",
-		"app:“prod”":   "",
-		"«app»:«prod»": "",
-		"bob’s":        "",
-		"bob's":        "",
+	for want, names := range map[string][]string{
+		"stray quote": {`app"`, "app'", "app:”", "app:“", "app:’", "app:»", "bob's'", `"app:"`, "„app:“", `app:"prod"`, `"app"/`},
+		"":            {"bob’s", "bob's", "%22app%22", "%27app%27", "app%E2%80%9D"},
 	} {
-		for _, start := range slices.Concat(prefixes, paths) {
-			wantWarning(t, start+name, want)
+		for _, name := range names {
+			for _, start := range slices.Concat(prefixes, paths) {
+				wantWarning(t, start+name, want)
+			}
 		}
 	}
-	for _, name := range []string{`app:"prod"`, `app"prod"`, "app:'prod'", "%22app%22", "%27app%27", "app%E2%80%9D"} {
-		for _, start := range prefixes {
-			wantWarning(t, start+name, "")
-		}
-	}
-	wantWarning(t, `etcd://h/app:"prod"`, "path contains a quote")
-	wantWarning(t, "etcd://h/app”?dial_timeout=5", "path contains a quote")
-	wantWarning(t, `redis://h?prefix="app:"&db=1`, "is in quotes")
-	wantWarning(t, `host=h prefix="app:"`, "is in quotes")
-	wantWarning(t, `postgres://h/db?sequence="tokens"`, "is in quotes")
+	wantWarning(t, "etcd://h/app”?dial_timeout=5", "stray quote")
+	wantWarning(t, `redis://h?prefix="app:"&db=1`, "stray quote")
+	wantWarning(t, `host=h prefix="app:"`, "stray quote")
 }
 
 func TestQuotesThatBelongToAValue(t *testing.T) {

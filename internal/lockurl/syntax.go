@@ -97,8 +97,6 @@ func explainHost(host string) error {
 		return errors.New("the URL has an empty host name: remove the extra comma")
 	case strings.ContainsFunc(host, unicode.IsSpace):
 		return errors.New("the URL's host contains a space or a line break")
-	case strings.ContainsAny(straighten(host), `"'`):
-		return errors.New("the URL's host contains a quote")
 	case strings.ContainsAny(host, "${"):
 		return errors.New("the URL's host contains an unexpanded variable")
 	case strings.HasPrefix(strings.ToUpper(host), "%2F"):

@@ -25,7 +25,6 @@ var urlWarnings = []textSource{
 	{"internal/lockurl/mistakes.go", "warnings"},
 	{"internal/lockurl/mistakes.go", "StrayQuote"},
 	{"internal/lockurl/mistakes.go", "SecondQuestionMark"},
-	{"internal/lockurl/mistakes.go", "QuotedName"},
 	{"internal/lockurl/parse.go", "Parse"},
 }
 

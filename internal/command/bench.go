@@ -94,7 +94,7 @@ func (b *benchmark) run(ctx context.Context) error {
 		{"round trip", (*benchmark).roundTrip},
 		{"uncontended", (*benchmark).uncontended},
 		{"contended", (*benchmark).contended},
-		{"handover", (*benchmark).handoff}, // scripts may look for the released name
+		{"handover", (*benchmark).handoff},
 		{"held", (*benchmark).held},
 	} {
 		took, err := s.run(b, ctx)

@@ -14,6 +14,8 @@ import (
 	"unicode"
 	"unicode/utf16"
 
+	"golang.org/x/term"
+
 	"github.com/locker/locker/internal/pace"
 	"github.com/locker/locker/internal/shellword"
 )
@@ -136,6 +138,17 @@ func afterLongWait(explain func(context.Context)) (stop func()) {
 			explain(ctx)
 		}
 	})
+}
+
+func isTerminal(f *os.File) bool { return term.IsTerminal(int(f.Fd())) }
+
+// terminalWidth returns the number of columns, or 0 if f is not a terminal or does not know.
+func terminalWidth(f *os.File) int {
+	width, _, err := term.GetSize(int(f.Fd()))
+	if err != nil {
+		return 0
+	}
+	return width
 }
 
 // color is an ANSI graphics code.

@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"golang.org/x/sys/unix"
+	"golang.org/x/term"
 
 	"github.com/locker/locker/internal/pace"
 )
@@ -77,7 +78,7 @@ func (j *job) endedByCtrlC(status unix.WaitStatus) bool {
 
 func (j *job) start() error {
 	attributes := &syscall.SysProcAttr{Setpgid: true}
-	if j.tty.ours() && isTerminal(0) && isTerminal(1) && isTerminal(2) {
+	if j.tty.ours() && term.IsTerminal(0) && term.IsTerminal(1) && term.IsTerminal(2) {
 		attributes.Foreground, attributes.Ctty = true, int(j.tty.file.Fd())
 		j.tty.lent = true
 	}

@@ -64,8 +64,3 @@ func catchSIGTTOU() (restore func()) {
 	signal.Notify(make(chan os.Signal, 1), unix.SIGTTOU)
 	return func() { signal.Ignore(unix.SIGTTOU) }
 }
-
-func isTerminal(fd int) bool {
-	_, err := unix.IoctlGetWinsize(fd, unix.TIOCGWINSZ)
-	return err == nil
-}

@@ -74,7 +74,7 @@ test-all: ## long tier: run everything, with the race detector
 	$(MAKE) test-long test-modules torture test-containers test-mysql
 
 # Only a package whose tests import servertest can have more to run than make test has.
-TIERED = $(shell go list -f '{{.ImportPath}} {{.TestImports}} {{.XTestImports}}' ./... | awk '/internal\/servertest/ { print $$1 }')
+TIERED = $(shell go list -f '{{.ImportPath}} {{.TestImports}} {{.XTestImports}}' ./... | awk '/internal\/test\/servertest/ { print $$1 }')
 # Packages run two at a time, with their own kind: tests on a fake clock keep a processor busy but do not mind delays,
 # and tests on servers mostly wait. Those that build programs or keep both processors busy run alone.
 FAKE_CLOCK := ./job ./conformance/internal/mutation ./internal/test/client

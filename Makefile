@@ -10,7 +10,7 @@ NESTED := bench examples/recipes internal/test/containers internal/test/drivers 
 PLAIN_MODULES := . $(filter-out s3backend,$(NESTED))
 PUBLISHED := . lockerotel s3backend
 # Code in nested modules is linted from this commit on.
-RELEASE := 2eec176
+LINT_FROM := 2eec176
 # Without inlining and debug information, large servers compile sooner.
 QUICK_BUILD := -gcflags='all=-l -dwarf=false' -ldflags='-s -w'
 
@@ -158,7 +158,7 @@ lint: bin/actionlint bin/golangci-lint ## vet and lint every module and the work
 	bin/golangci-lint fmt --diff
 	$(LINT) ./...
 	set -e; for module in . $(NESTED); do go -C $$module vet -race ./...; done
-	set -e; for module in $(NESTED); do (cd $$module && $(LINT) --new-from-rev $(RELEASE) ./...); done
+	set -e; for module in $(NESTED); do (cd $$module && $(LINT) --new-from-rev $(LINT_FROM) ./...); done
 
 check: lint bin/vet ## run make lint, and vet for macOS, Windows and 32 bits
 	GOOS=darwin GOARCH=arm64 $(CROSS_VET) ./...

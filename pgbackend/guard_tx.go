@@ -31,7 +31,7 @@ type TxBeginner interface {
 // Behind PgBouncer, that does not end a running statement that ignores the context.
 //
 // The function must not commit, and must return every error of its statements. Its transaction is a
-// wrapper, and not a *pgxpool.Tx.
+// wrapper, and not a *pgxpool.Tx, so that GuardedTx never closes a connection that the pool has lent again.
 //
 // Do not nest GuardedTx, but pass the transaction down. An inner call with the same key waits for the
 // outer one. On a single connection, it commits the outer one's work.

@@ -8,6 +8,7 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 
 	"github.com/locker/locker"
+	"github.com/locker/locker/etcdbackend/internal/queue"
 	"github.com/locker/locker/etcdbackend/internal/rpc"
 )
 
@@ -26,15 +27,15 @@ func NewGuard(client *clientv3.Client) *Guard { return &Guard{client: client} }
 // The key fence stores the highest token, so all writers of the same data must use the same fence.
 // For a read-modify-write, also read through Write, with [clientv3.OpGet], so that no lower token
 // can write in between. The results of the operations start at Responses[1].
+//
+// The keys within a [clientv3.OpTxn] count twice toward the server's --max-txn-ops.
 func (g *Guard) Write(ctx context.Context, fence string, token uint64, writes ...clientv3.Op) (*clientv3.TxnResponse, error) {
 	if token == 0 {
 		return nil, wrap(ctx, "guard", fence, errors.New("invalid token 0"))
 	}
-	text := fmt.Sprintf("%020d", token) // padded, because etcd compares values as bytes
-	resp, err := g.client.Txn(ctx).
-		If(clientv3.Compare(clientv3.Value(fence), ">", text)). // false if the fence does not exist
-		Else(append([]clientv3.Op{clientv3.OpPut(fence, text)}, writes...)...).
-		Commit()
+	text := fmt.Sprintf("%020d", token)                         // padded, because etcd compares values as bytes
+	stale := clientv3.Compare(clientv3.Value(fence), ">", text) // false if the fence does not exist
+	resp, err := queue.WriteUnless(g.client.Txn(ctx), stale, clientv3.OpPut(fence, text), writes)
 	if err != nil {
 		return nil, wrap(ctx, "guard", fence, rpc.Classify(err))
 	}

@@ -70,9 +70,7 @@ func TestOldAndNewMembersRefuseAlike(t *testing.T) {
 		return err
 	})
 	f := shared(t)
-	client := f.client(inspect)
-	sendEveryTransaction(t, f.wrap(client))
-	must(t, errOf(etcdbackend.NewGuard(client).Write(t.Context(), f.prefix+"fence", 1)))
+	sendEveryTransaction(t, f.dial(inspect))
 
 	busy := f.crowded(clientv3.Config{DialOptions: []grpc.DialOption{inspect}}, deliver)
 	leases := acquireMany(t, busy, 50)

@@ -19,10 +19,9 @@ const pageSize = 500
 // It writes nothing: etcd checks both branches of a transaction, whichever it takes.
 func (s *Store) Probe(ctx context.Context) error {
 	key := s.layout.queue("")
-	never := clientv3.Compare(clientv3.CreateRevision(key), "=", -1)
 	read := clientv3.OpGet(key, clientv3.WithPrefix(), clientv3.WithCountOnly())
 	_, _, err := s.commit(ctx, s.conn.Writes, func(txn clientv3.Txn) clientv3.Txn {
-		return txn.If(never).Then(clientv3.OpPut(key, ""), read)
+		return txn.If(never(key)).Then(clientv3.OpPut(key, ""), read)
 	})
 	return err
 }

@@ -17,6 +17,7 @@ import (
 	"github.com/locker/locker"
 	"github.com/locker/locker/etcdbackend"
 	"github.com/locker/locker/internal/test/servertest"
+	"github.com/locker/locker/internal/test/servertest/etcdtest"
 )
 
 // An upgrade is a cluster whose members all start on the old version, and the traffic on it.
@@ -86,6 +87,46 @@ func TestMixedEtcdAgreesOnWithdrawnPermissions(t *testing.T) {
 		calls.Wait()
 		u.wantSameHashes()
 	}
+}
+
+// Old members check less than new ones, and the member that replies checks more than the others.
+func TestEtcdMembersAgreeOnRefusedGuardedWrites(t *testing.T) {
+	servertest.Long(t)
+	const permitted, readable, writable, forbidden = etcdbackend.DefaultPrefix + "data/", "readable/", "writable/", "forbidden/"
+	const compacted = 2
+	u, ctx := startOldCluster(t), t.Context()
+	for prefix, access := range map[string]clientv3.PermissionType{
+		readable: clientv3.PermissionType(clientv3.PermRead), writable: clientv3.PermissionType(clientv3.PermWrite),
+	} {
+		_, err := u.root[0].RoleGrantPermission(ctx, appUser, prefix, clientv3.GetPrefixRangeEnd(prefix), access)
+		servertest.Must(t, err)
+		_, err = u.root[0].Put(ctx, prefix, "")
+		servertest.Must(t, err)
+	}
+	_, err := u.root[0].Compact(ctx, compacted+1, clientv3.WithCompactPhysical())
+	servertest.Must(t, err)
+
+	writeThroughEachMember := func() {
+		for _, member := range u.cluster.Members {
+			guard := etcdbackend.NewGuard(connectToEtcd(t, clientv3.Config{
+				Endpoints: []string{member.Addr}, Username: appUser, Password: etcdPassword, Logger: zap.NewNop(),
+			}))
+			for _, prefix := range []string{permitted, readable, writable, forbidden} {
+				for name, op := range etcdtest.GuardedOperations(prefix, compacted) {
+					_, err := guard.Write(ctx, etcdbackend.DefaultPrefix+"fence", 1, op)
+					mustFail := prefix == forbidden || strings.HasSuffix(name, "revision")
+					mustSucceed := prefix == permitted && !mustFail
+					if mustFail && err == nil || mustSucceed && err != nil {
+						t.Errorf("%s under %s: got %v", name, prefix, err)
+					}
+					u.wantSameHashes()
+				}
+			}
+		}
+	}
+	writeThroughEachMember()
+	servertest.Must(t, u.cluster.Upgrade(ctx, 0))
+	writeThroughEachMember()
 }
 
 func startOldCluster(t *testing.T, flags ...string) *upgrade {

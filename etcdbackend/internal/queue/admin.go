@@ -12,9 +12,6 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 )
 
-// pageSize is the number of entries that Page reads.
-const pageSize = 500
-
 // Probe fails if the user cannot read and write under the prefix, or if the database is full.
 // It writes nothing: etcd checks both branches of a transaction, whichever it takes.
 func (s *Store) Probe(ctx context.Context) error {
@@ -70,21 +67,6 @@ func Holders(entries []Entry) []Entry {
 		return entries[:max(writer, 1)] // the readers ahead of it, or else the writer alone
 	}
 	return entries
-}
-
-// Page reads the entries of all locks in key order, so that those of one lock are adjacent.
-// The cursor is "" for the first page, and next is "" after the last.
-func (s *Store) Page(ctx context.Context, cursor string) (entries []Entry, next string, err error) {
-	from, end := s.layout.allQueues()
-	resp, err := s.get(ctx, max(from, cursor), clientv3.WithRange(end), clientv3.WithLimit(pageSize))
-	if err != nil {
-		return nil, "", err
-	}
-	entries = s.layout.decodeAll(resp.Kvs)
-	if resp.More {
-		next = entries[len(entries)-1].Key + "\x00"
-	}
-	return entries, next, nil
 }
 
 // Break deletes an entry and leaves its owner a break marker, which ends with the entry's lease.

@@ -24,23 +24,29 @@ func (b *Backend) Acquire(ctx context.Context, req locker.Request) (held locker.
 		if err != nil {
 			return err
 		}
-		if err := b.acquire(ctx, r, req.NoWait); err != nil {
-			return err
-		}
-		held = r.granted()
-		return nil
+		held, err = b.acquire(ctx, r, req.NoWait)
+		return err
 	})
 	return held, err
 }
 
-// acquire brings r to stateHeld. It resumes where an earlier call with the same ID has stopped.
-func (b *Backend) acquire(ctx context.Context, r *request, noWait bool) error {
+// acquire returns the lease of r once it holds the lock. A Release interrupts it.
+func (b *Backend) acquire(ctx context.Context, r *request, noWait bool) (locker.Lease, error) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	if err := r.lock(ctx, cancel); err != nil {
-		return err
+		return locker.Lease{}, err
 	}
 	defer r.unlock()
+	if err := b.obtain(ctx, r, noWait); err != nil {
+		return locker.Lease{}, err
+	}
+	return r.granted(), nil
+}
+
+// obtain brings r to stateHeld. It resumes where an earlier call with the same ID has stopped. The caller
+// has locked r.
+func (b *Backend) obtain(ctx context.Context, r *request, noWait bool) error {
 	switch {
 	case r.withdrawn():
 		return errWithdrawn
@@ -53,6 +59,9 @@ func (b *Backend) acquire(ctx context.Context, r *request, noWait bool) error {
 		b.startMarkerWatch()
 	}
 	err := b.contend(ctx, r, noWait)
+	if err == nil {
+		err = b.relocateBeforeUse(ctx, r)
+	}
 	switch {
 	case r.givenUp.Load():
 		return errWithdrawn

@@ -78,6 +78,8 @@ type Backend struct {
 	requests requestTable
 	outages  *outage.Tracker
 
+	relocations relocations
+
 	markersOnce, closeOnce sync.Once
 }
 
@@ -216,7 +218,7 @@ func (b *Backend) Close() (err error) {
 		b.gate.Wait()
 		for _, r := range b.requests.all() {
 			if r.lease != nil && !r.mayGuardWork() {
-				b.leases.Discard(r.lease)
+				b.discardLeases(r)
 			}
 		}
 		b.leases.Close()

@@ -28,10 +28,8 @@
 // TTLs are rounded up to whole seconds and to the server's minimum, which is 2 s by default. An
 // expired lock is freed up to 1.5 s late, or up to one more TTL late after an election.
 //
-// A leader that freezes, and resumes after it was replaced, can revoke leases early
-// (https://github.com/etcd-io/etcd/issues/15247). The holder finds out at its next renewal, and
-// only the token protects its writes until then. Restoring a snapshot makes tokens go backwards
-// unless the restore bumps the revision.
+// After an election, each lock that is renewed moves to a new lease, which a former leader cannot
+// revoke. Restoring a snapshot makes tokens go backwards unless the restore bumps the revision.
 //
 // During an outage a call is retried for up to 10 s. The call then fails with an error that
 // matches [locker.ErrUnavailable].
@@ -40,8 +38,8 @@
 //
 // # Assumptions
 //
-// The backend assumes that the cluster keeps its committed data, and that neither an operator nor a
-// frozen leader revokes the lock.
+// The backend assumes that the cluster keeps its committed data, that no operator revokes the lock,
+// and that no frozen leader resumes before the lock has moved.
 //
 // [safety.go] says why locks are safe under these assumptions.
 //

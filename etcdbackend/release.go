@@ -50,9 +50,9 @@ func (b *Backend) remove(ctx context.Context, r *request) error {
 	if !r.revoking { // no delete has been sent yet
 		r.lostBeforeRelease = r.ended.Load()
 	}
-	removed, err := b.queues.Remove(ctx, r.entry)
+	removed, err := b.removeEntry(ctx, r)
 	if err != nil {
-		b.leases.Discard(r.lease) // the revocation frees the lock even if the caller does not try again
+		b.discardLeases(r) // the revocation frees the lock even if the caller does not try again
 		r.revoking = true
 		return err
 	}
@@ -72,6 +72,29 @@ func (b *Backend) remove(ctx context.Context, r *request) error {
 		b.requests.finish(r, stateLost)
 	}
 	return nil
+}
+
+// removeEntry deletes r's entry, and reports whether it was there. Unless it fails, it ends any relocation.
+func (b *Backend) removeEntry(ctx context.Context, r *request) (removed bool, err error) {
+	removed, err = b.queues.Remove(ctx, r.entry)
+	switch {
+	case err != nil || r.next == nil:
+		return removed, err
+	case removed:
+		b.dropNext(r)
+		return true, nil
+	}
+	// The entry is not on r.lease, and no move takes it back there.
+	r.revoking = r.revoking || r.entry.RemoveRepeated()
+	b.keepNext(r)
+	return b.queues.Remove(ctx, r.entry)
+}
+
+// discardLeases revokes the leases that can have r's entry, in the background. The caller has locked r.
+func (b *Backend) discardLeases(r *request) {
+	for _, l := range r.leases() {
+		b.leases.Discard(l)
+	}
 }
 
 // recycle finishes a request that has no entry, and hands its lease on if that is safe.
@@ -104,7 +127,7 @@ func (b *Backend) withdraw(ctx context.Context, id string) error {
 		return nil
 	}
 	if r.lease != nil {
-		if err := b.revokeAll(ctx, append(r.transfer.superseded, r.lease)); err != nil {
+		if err := b.revokeAll(ctx, append(r.transfer.superseded, r.leases()...)); err != nil {
 			return err
 		}
 	}

@@ -79,6 +79,11 @@ func (r *request) adopt(to locker.Request) {
 // transfer makes the entry of from that of r. It resumes where an earlier call has stopped, and returns
 // queue.ErrGone if neither holds the lock.
 func (b *Backend) transfer(ctx context.Context, from locker.Lease, r *request) error {
+	if r.next != nil { // a relocation has followed an earlier call, and could undo this one's move
+		if err := b.relocate(ctx, r); err != nil {
+			return err
+		}
+	}
 	if err := b.takeEntry(ctx, from, r); err != nil {
 		return err
 	}
@@ -90,7 +95,10 @@ func (b *Backend) transfer(ctx context.Context, from locker.Lease, r *request) e
 	if r.lease.Fresh() {
 		return nil
 	}
-	return b.renewWithRetry(ctx, r)
+	if err := b.renewWithRetry(ctx, r); err != nil {
+		return err
+	}
+	return b.relocateBeforeUse(ctx, r)
 }
 
 // maxMoves limits the moves that one Transfer tries.
@@ -165,7 +173,7 @@ func (b *Backend) move(ctx context.Context, e queue.Entry, r *request, usable bo
 	if err := b.queues.Move(ctx, e, b.prepareMove(e, r)); err != nil {
 		return err
 	}
-	b.leases.DiscardForeign(e.Lease)
+	b.leases.DiscardEmpty(e.Lease)
 	return nil
 }
 

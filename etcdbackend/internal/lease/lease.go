@@ -26,13 +26,15 @@ type Lease struct {
 	TTL time.Duration
 
 	reported time.Duration // the TTL in the reply to the grant
+	term     uint64        // no leader before this Raft term knows the lease
 	clock    clock.Clock
 	reused   bool        // it has been in the pool
 	revoked  atomic.Bool // a revocation may have been sent
 	queued   atomic.Bool // it is in the backlog
 
-	mu    sync.Mutex
-	start clock.Reading
+	mu      sync.Mutex
+	start   clock.Reading
+	exposed bool // see Exposed
 }
 
 // Start returns a time before the grant or the last confirmed keepalive was sent.
@@ -64,11 +66,22 @@ func (l *Lease) Fresh() bool {
 // reusable reports whether the lease has as much time left as that of a lock which is renewed.
 func (l *Lease) reusable() bool { return l.Age() < l.TTL/3 }
 
-// advance moves Start forward. Renewals can be confirmed in any order.
-func (l *Lease) advance(start clock.Reading) {
+// Exposed reports whether Start rests on a keepalive that a former leader has not seen, although that
+// leader may know the lease. If it was frozen and resumes, it can revoke the lease before Start + TTL.
+func (l *Lease) Exposed() bool {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return l.exposed
+}
+
+// advance moves Start forward, for a keepalive in the given term. Renewals can be confirmed in any order.
+func (l *Lease) advance(start clock.Reading, term uint64) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if start.Mono.After(l.start.Mono) {
 		l.start = start
+	}
+	if term > l.term {
+		l.exposed = true
 	}
 }

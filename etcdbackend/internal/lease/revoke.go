@@ -50,12 +50,12 @@ func (p *Pool) Revoke(ctx context.Context, l *Lease) error {
 // Discard revokes l in the background. If that fails, the lease expires.
 func (p *Pool) Discard(l *Lease) { p.discard(l, true) }
 
-// foreignPatience stands in for the TTL of another client's lease, and limits its time in the backlog.
-const foreignPatience = time.Minute
+// emptyPatience stands in for the TTL of a lease in DiscardEmpty, and limits its time in the backlog.
+const emptyPatience = time.Minute
 
-// DiscardForeign is Discard for a lease that any client has granted, and that has no key any more.
-func (p *Pool) DiscardForeign(id clientv3.LeaseID) {
-	p.discard(&Lease{ID: id, TTL: foreignPatience}, false)
+// DiscardEmpty is Discard for a lease that any client has granted, and that has no key any more.
+func (p *Pool) DiscardEmpty(id clientv3.LeaseID) {
+	p.discard(&Lease{ID: id, TTL: emptyPatience}, false)
 }
 
 // discard adds l to the backlog; used means that it may have a key. Even an empty lease is worth

@@ -92,8 +92,16 @@ type Entry struct {
 	Lock     string
 	Key      string
 	Shared   bool             // it is a reader
-	Lease    clientv3.LeaseID // in another process's entry, it can differ from the one in Key
+	Lease    clientv3.LeaseID // after a move, it differs from the one in Key
 	Revision int64            // the key's create revision, or 0 if it is not known yet
+
+	orLease clientv3.LeaseID // see OrOn
+}
+
+// OrOn returns a copy of e that [Store.Check] also finds on another lease.
+func (e Entry) OrOn(lease clientv3.LeaseID) *Entry {
+	e.orLease = lease
+	return &e
 }
 
 func (l layout) decode(kv *mvccpb.KeyValue) Entry {
@@ -134,6 +142,7 @@ func (e Entry) in(kvs []*mvccpb.KeyValue) bool {
 	if len(kvs) != 1 {
 		return false
 	}
-	moved := kvs[0].Lease != 0 && kvs[0].Lease != int64(e.Lease)
+	lease := clientv3.LeaseID(kvs[0].Lease)
+	moved := lease != 0 && lease != e.Lease && lease != e.orLease
 	return kvs[0].CreateRevision == e.Revision && !moved
 }

@@ -19,6 +19,12 @@ func (s *Store) Move(ctx context.Context, e Entry, o *OwnEntry) error {
 	return s.move(ctx, e, o, o.put())
 }
 
+// Relocate is like Move, but changes only the lease. So the entry keeps the time of its grant.
+func (s *Store) Relocate(ctx context.Context, e Entry, to clientv3.LeaseID) error {
+	attach := clientv3.OpPut(e.Key, "", clientv3.WithIgnoreValue(), clientv3.WithLease(to))
+	return s.move(ctx, e, s.Successor(e, to, e.Value), attach)
+}
+
 // Seize is like Move, but also leaves a break marker for e's holder, as Break does. It returns [ErrGone] once
 // the lease window has ended, because etcd refuses a transaction that puts a key on a missing lease.
 func (s *Store) Seize(ctx context.Context, e Entry, o *OwnEntry, window clientv3.LeaseID) error {

@@ -2,6 +2,7 @@ package queue
 
 import (
 	"context"
+	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	clientv3 "go.etcd.io/etcd/client/v3"
@@ -18,6 +19,9 @@ const (
 	// pageBytes bounds a page whose entries are as large as those before. It is half of a usual limit on
 	// gRPC messages.
 	pageBytes = 2 << 20
+	// pageTime bounds a page that arrives as fast as the one before. A slower reply would hold up renewals,
+	// and its request would be sent to another member too.
+	pageTime = 250 * time.Millisecond
 )
 
 // A Cursor says which page to read. The zero value stands for the first.
@@ -31,6 +35,7 @@ type Cursor struct {
 func (s *Store) Page(ctx context.Context, at Cursor) (entries []Entry, next *Cursor, err error) {
 	from, end := s.layout.allQueues()
 	limit := max(at.limit, minPage)
+	sent := time.Now()
 	resp, err := s.get(ctx, max(from, at.key), clientv3.WithRange(end), clientv3.WithLimit(limit))
 	tooLarge := status.Code(err) == codes.ResourceExhausted // for the client's limit on messages
 	if tooLarge && limit > minPage {
@@ -41,18 +46,19 @@ func (s *Store) Page(ctx context.Context, at Cursor) (entries []Entry, next *Cur
 	}
 	entries = s.layout.decodeAll(resp.Kvs)
 	if resp.More {
-		next = &Cursor{key: entries[len(entries)-1].Key + "\x00", limit: nextLimit(resp, limit)}
+		next = &Cursor{key: entries[len(entries)-1].Key + "\x00", limit: nextLimit(resp, limit, time.Since(sent))}
 	}
 	return entries, next, nil
 }
 
 // nextLimit returns how many entries to read after a full page.
-func nextLimit(page *pb.RangeResponse, limit int64) int64 {
+func nextLimit(page *pb.RangeResponse, limit int64, took time.Duration) int64 {
 	bytes := 0
 	for _, kv := range page.Kvs {
 		bytes += len(kv.Key) + len(kv.Value)
 	}
 	fit := pageBytes / (bytes / len(page.Kvs))
+	inTime := limit * int64(pageTime) / int64(took+1)
 	wanted := max(limit, page.Count/wantPages)
-	return min(wanted, int64(fit), maxPage)
+	return min(wanted, int64(fit), inTime, maxPage)
 }

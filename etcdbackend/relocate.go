@@ -60,12 +60,18 @@ func (r *request) validity() (start time.Time, ttl time.Duration) {
 	return start, r.lease.TTL
 }
 
+var errLateLease = errors.New("the new lease was granted too late")
+
 // relocate moves r's entry to a new lease, or resumes that. The caller has locked r.
 func (b *Backend) relocate(ctx context.Context, r *request) error {
 	if r.next == nil {
 		next, err := b.leases.Grant(ctx, r.lease.TTL)
 		if err != nil {
 			return err
+		}
+		if next.Age() > next.TTL/2 { // every renewal would need it, and it may expire before the first
+			b.leases.DiscardEmpty(next.ID)
+			return errLateLease
 		}
 		r.place(placement{lease: r.lease, next: next, entry: r.entry})
 	}

@@ -337,3 +337,23 @@ func newestToken(leases []locker.Lease) (newest uint64) {
 	}
 	return newest
 }
+
+func TestRelocationDropsALeaseThatArrivesLate(t *testing.T) {
+	servertest.Long(t)
+	t.Parallel()
+	const ttl = 3 * time.Second
+	e := newElectorate(t)
+	held := acquire(t, e.b, requestFor("k", ttl))
+	grant := stopNext(&e.onGrant, afterServer)
+	e.elect()
+	e.extend(held)
+	servertest.Receive(t, grant.reached)
+	renewFor := func(d time.Duration) {
+		for end := time.Now().Add(d); time.Now().Before(end); time.Sleep(ttl / 6) {
+			e.extend(held)
+		}
+	}
+	renewFor(ttl + time.Second)
+	close(grant.open)
+	renewFor(ttl / 2)
+}

@@ -28,7 +28,9 @@ func NewGuard(client *clientv3.Client) *Guard { return &Guard{client: client} }
 // For a read-modify-write, also read through Write, with [clientv3.OpGet], so that no lower token
 // can write in between. The results of the operations start at Responses[1].
 //
-// The keys within a [clientv3.OpTxn] count twice toward the server's --max-txn-ops.
+// If there is a [clientv3.OpTxn], the distinct keys of the whole call and the operations of its longest
+// OpTxn must together stay below the server's --max-txn-ops. The user needs the permission for every
+// operation, even in a branch that does not run.
 func (g *Guard) Write(ctx context.Context, fence string, token uint64, writes ...clientv3.Op) (*clientv3.TxnResponse, error) {
 	if token == 0 {
 		return nil, wrap(ctx, "guard", fence, errors.New("invalid token 0"))

@@ -100,8 +100,8 @@ func TestTimesDecideTheClass(t *testing.T) {
 		pause time.Duration
 		want  []string
 	}{
-		{600 * time.Millisecond, []string{"[liveness]"}},
-		{300 * time.Millisecond, []string{"[exclusion]", `
+		{600 * time.Millisecond, []string{"[liveness]", "with token 7; the holder's lease may have expired first"}},
+		{300 * time.Millisecond, []string{"[exclusion]", "with token 7\n", `
 	   0.000s  client 1: Acquire returns token 6, valid until 0.500s
 	   0.000s  client 2: Acquire returns ErrHeld (2 times in a row)
 	   0.150s  client 1: network cut

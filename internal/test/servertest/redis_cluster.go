@@ -26,7 +26,7 @@ type RedisCluster struct {
 	part       partition
 
 	mu      sync.Mutex
-	elected map[int]time.Time // when Failover last promoted each member
+	elected map[int]time.Time // when the last Failover to each member ended
 }
 
 const (
@@ -296,6 +296,9 @@ func (c *RedisCluster) Failover(ctx context.Context, of int) error {
 	if err := c.rested(ctx, to); err != nil {
 		return err
 	}
+	// Redis counts from the start of the election, which can be long after the command. Even a
+	// failover that returns an error may have started one.
+	defer c.recordElection(to)
 	if _, err := c.Members[to].ask(ctx, "CLUSTER", "FAILOVER"); err != nil {
 		return c.Members[to].fail("fail over to", err)
 	}
@@ -323,13 +326,17 @@ func (c *RedisCluster) rested(ctx context.Context, member int) error {
 	defer pause.Stop()
 	select {
 	case <-pause.C:
+		return nil
 	case <-ctx.Done():
 		return ctx.Err()
 	}
+}
+
+// recordElection starts a member's rest.
+func (c *RedisCluster) recordElection(member int) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.elected[member] = time.Now()
-	return nil
 }
 
 // SlotOf returns a key's hash slot.

@@ -99,7 +99,9 @@ package redisbackend
 //     been released or broken there, if the key is held, or during a quarantine. It never lowers the
 //     token. Checks: TestRepairNeedsAMajority, TestRepairEndsNoLaterThanTheVotes, TestLateRepair,
 //     TestRepairConditions, TestReleasedVoteIsNotRestored, TestServerWithoutDataAbstains.
-//   - A break of all votes goes by their request's ID, and distrusts a minority's token, which may be
-//     a former holder's. That does not count if a majority has a greater one. While no majority agrees,
-//     it counts if it is the greatest, or the time that the request proposed. Checks:
+//   - A break of all votes needs a request that has a majority of them, and goes by its ID. With
+//     fewer, it changes nothing, and reports a loss only if the servers that did not reply cannot
+//     complete a majority. It distrusts a minority's token, which may be a former holder's. That does
+//     not count if a majority has a greater one. While no majority agrees, it counts if it is the
+//     greatest, or the time that the request proposed. Checks: TestBreakNeedsAMajority,
 //     TestBreakDistrustsAFormerToken.

@@ -3,10 +3,13 @@ package redlock
 import (
 	"cmp"
 	"context"
+	"fmt"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/locker/locker"
+	"github.com/locker/locker/internal/backend"
 	"github.com/locker/locker/redisbackend/internal/script"
 )
 
@@ -114,7 +117,8 @@ func (g *Group) isLost(ctx context.Context, s *server, key, id string) (bool, er
 	return against >= g.quorum, err
 }
 
-// Break revokes a grant. It goes by the holder's ID, because a minority may have other tokens.
+// Break revokes a grant that has a majority of the votes. It goes by the holder's ID, because a
+// minority may have other tokens.
 func (g *Group) Break(ctx context.Context, held locker.Holding) error {
 	id, count := "", 0
 	states, err := g.inspect(ctx, held.Key, func(states []*reply) bool {
@@ -125,7 +129,13 @@ func (g *Group) Break(ctx context.Context, held locker.Holding) error {
 	if err != nil || id == "" {
 		return cmp.Or(err, locker.ErrLost)
 	}
-	if votes := filter(states, func(r *reply) bool { return r.ID == id }); g.mayBeFormer(held.Token, votes) {
+	votes := filter(states, func(r *reply) bool { return r.ID == id })
+	if len(votes) < g.quorum {
+		// These votes may be left over from a release, or be the first of a request that goes on to
+		// win with a greater token.
+		return g.minorityError(states, len(votes))
+	}
+	if g.mayBeFormer(held.Token, votes) {
 		return locker.ErrLost
 	}
 	rd := g.broadcast(ctx, g.Store.Break(held.Key, id, 0))
@@ -146,6 +156,24 @@ func (g *Group) Break(ctx context.Context, held locker.Holding) error {
 		return locker.ErrLost
 	}
 	return nil
+}
+
+// minorityError returns the error of a Break that has found too few votes in states. It is ErrLost
+// only if the servers that did not reply cannot complete a majority.
+func (g *Group) minorityError(states []*reply, votes int) error {
+	var unheard []string
+	for _, s := range g.servers {
+		if !slices.ContainsFunc(states, func(r *reply) bool { return r.from == s }) {
+			unheard = append(unheard, s.Addr)
+		}
+	}
+	if votes+len(unheard) < g.quorum {
+		return locker.ErrLost
+	}
+	return backend.Unavailable(fmt.Errorf(
+		"cannot tell whether the token holds the lock: found %d of the %d votes needed, and got no reply from %s; "+
+			"try again when more servers reply, or stop the holder and let the lock expire",
+		votes, g.quorum, strings.Join(unheard, ", ")))
 }
 
 // Forget shortens the retention of an unused lock.

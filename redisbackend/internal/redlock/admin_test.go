@@ -2,6 +2,7 @@ package redlock
 
 import (
 	"errors"
+	"strings"
 	"testing"
 	"time"
 
@@ -10,10 +11,13 @@ import (
 	"github.com/locker/locker/redisbackend/internal/script"
 )
 
-// down stands for the token of a server that has gone down.
-const down = 0
+// These stand for the token of a server that shows no vote.
+const (
+	down = 0 // it has gone down
+	free = 1 // it has not voted
+)
 
-// groupWithVotes returns a group in which each server has voted for one holder of "k", with its own token.
+// groupWithVotes returns a group whose servers have voted for one request for "k", each with its own token.
 func groupWithVotes(t *testing.T, proposed uint64, tokens []uint64) *Group {
 	t.Helper()
 	members := servertest.RedisServers(t, len(tokens)).Members
@@ -21,6 +25,9 @@ func groupWithVotes(t *testing.T, proposed uint64, tokens []uint64) *Group {
 	later := script.Time(time.Now().Add(time.Hour).UnixMicro())
 	vote := script.Vote{Request: locker.Request{Key: "k", ID: "A", TTL: time.Hour}, Attempt: script.Time(proposed), ServeBy: later}
 	for i, token := range tokens {
+		if token == free {
+			continue
+		}
 		if token == down {
 			servertest.Must(t, members[i].Kill(t.Context()))
 		} else if r := call(t, g.servers[i], g.Store.Repair(vote, token, later)); r.Token != token {
@@ -83,4 +90,46 @@ func wantBroken(t *testing.T, g *Group, token uint64) {
 	if held, err := g.Inspect(t.Context(), "k"); err != nil || held.Token != 0 {
 		t.Errorf("after Break, Inspect returned token %d and %v", held.Token, err)
 	}
+}
+
+// A minority's votes may be left over from a release, or be the first of a request that goes on to
+// win with a greater token.
+func TestBreakNeedsAMajority(t *testing.T) {
+	t.Parallel()
+	token := uint64(time.Now().UnixMicro())
+	for name, c := range map[string]struct {
+		tokens []uint64
+		want   error
+	}{
+		"one of three":           {[]uint64{token, free, free}, locker.ErrLost},
+		"one of three, one down": {[]uint64{token, free, down}, locker.ErrUnavailable},
+		"one of five, one down":  {[]uint64{token, free, free, free, down}, locker.ErrLost},
+		"two of five, one down":  {[]uint64{token, token + 1, free, free, down}, locker.ErrUnavailable},
+	} {
+		t.Run(name, func(t *testing.T) {
+			g := groupWithVotes(t, token-1, c.tokens)
+			err := g.Break(t.Context(), locker.Holding{Key: "k", Token: token})
+			if !errors.Is(err, c.want) {
+				t.Errorf("Break with a minority's token returned %v, want %v", err, c.want)
+			}
+			if call(t, g.servers[0], g.Store.Inspect("k")).Status != script.Held {
+				t.Error("Break has removed a minority's vote")
+			}
+		})
+	}
+}
+
+// The holder's majority includes a server that the operator cannot reach at first.
+func TestBreakNamesTheServersThatItNeeds(t *testing.T) {
+	t.Parallel()
+	token := uint64(time.Now().UnixMicro())
+	holder := groupWithVotes(t, token, []uint64{token, free, token})
+	away := unreachable(t)
+	operator := newGroup(t, []*servertest.Server{{Addr: holder.servers[0].Addr}, {Addr: holder.servers[1].Addr}, away})
+
+	err := operator.Break(t.Context(), locker.Holding{Key: "k", Token: token})
+	if err == nil || errors.Is(err, locker.ErrLost) || !strings.Contains(err.Error(), "no reply from "+away.Addr+";") {
+		t.Errorf("Break returned %v, want an error that names only %s, and is not ErrLost", err, away.Addr)
+	}
+	wantBroken(t, holder, token)
 }

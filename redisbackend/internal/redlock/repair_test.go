@@ -34,6 +34,14 @@ func newGroup(t *testing.T, members []*servertest.Server) *Group {
 	return g
 }
 
+// unreachable returns a server that is down. In a group, it stands for one that is partitioned from the client.
+func unreachable(t *testing.T) *servertest.Server {
+	t.Helper()
+	s := servertest.RedisServers(t, 1).Members[0]
+	servertest.Must(t, s.Kill(t.Context()))
+	return s
+}
+
 // claimWithoutVotes returns a claim of the key "k" on three servers that are not quarantined for it.
 func claimWithoutVotes(t *testing.T) *Claim {
 	t.Helper()

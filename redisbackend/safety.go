@@ -97,8 +97,10 @@ package redisbackend
 //   - A repair copies a lease that a majority has granted or renewed to a server that replied without
 //     it, and ends no later than their votes. The server refuses it if it is late, if the request has
 //     been released or broken there, if the key is held, or during a quarantine. It never lowers the
-//     token. Checks: TestRepairNeedsAMajority, TestRepairEndsNoLaterThanTheVotes, TestLateRepair,
-//     TestRepairConditions, TestReleasedVoteIsNotRestored, TestServerWithoutDataAbstains.
+//     token. No repair follows a failed renewal, because the lock may have been broken since the last
+//     one. Checks: TestRepairNeedsAMajority, TestRepairEndsNoLaterThanTheVotes, TestLateRepair,
+//     TestRepairConditions, TestReleasedVoteIsNotRestored, TestServerWithoutDataAbstains,
+//     TestFailedRenewalDoesNotReviveABrokenLock.
 //   - A break of all votes needs a request that has a majority of them, and goes by its ID. With
 //     fewer, it changes nothing, and reports a loss only if the servers that did not reply cannot
 //     complete a majority. It distrusts a minority's token, which may be a former holder's. That does

@@ -92,3 +92,38 @@ func TestRepairNeedsAMajority(t *testing.T) {
 		}
 	}
 }
+
+// A broken lock can keep a vote on a server that Break did not reach, and its tombstones can expire
+// before its lease would have. One repair would then give it a majority again.
+func TestFailedRenewalDoesNotReviveABrokenLock(t *testing.T) {
+	t.Parallel()
+	members := servertest.RedisServers(t, 3).Members
+	request := locker.Request{Key: "k", ID: "A", TTL: time.Minute}
+	c := &Claim{group: newGroup(t, members), vote: script.Vote{Request: request}}
+	won, err := c.attempt(t.Context())
+	servertest.Must(t, errors.Join(err, won.Refusal))
+	store := c.group.Store
+	for _, s := range c.group.servers {
+		servertest.Eventually(t, "every server has voted", func() bool { return call(t, s, store.Inspect("k")).ID == request.ID })
+		call(t, s, store.Repair(c.vote, 1, 0)) // it is late, but loads the script, so that none is overtaken
+	}
+
+	operator := newGroup(t, []*servertest.Server{members[0], members[1], unreachable(t)})
+	held, err := operator.Inspect(t.Context(), "k") // a new group proposes no time, so the votes' tokens can differ
+	servertest.Must(t, err)
+	wantBroken(t, operator, held.Token)
+	first := redis.NewClient(&redis.Options{Addr: members[0].Addr})
+	defer first.Close()
+	tombstones, err := first.Keys(t.Context(), "*:gone:"+request.ID).Result()
+	servertest.Must(t, err)
+	servertest.Must(t, first.Del(t.Context(), tombstones...).Err()) // as after script.TombstoneTTL
+
+	// One server renews the vote, one lacks it, and one is down.
+	servertest.Must(t, members[1].Kill(t.Context()))
+	for range 2 {
+		if _, err := c.Extend(t.Context(), won.Lease); err == nil {
+			t.Fatal("the broken lock was renewed")
+		}
+		call(t, c.group.servers[0], store.Inspect("k")) // so that the next renewal overtakes no repair
+	}
+}

@@ -11,6 +11,7 @@ import (
 	"weak"
 
 	"github.com/locker/locker/internal/clock"
+	"github.com/locker/locker/internal/hint"
 )
 
 const (
@@ -151,7 +152,7 @@ func rounded(d time.Duration) time.Duration {
 	return d.Round(time.Second / 10)
 }
 
-// expiryCause says why the lock has expired, or is about to. It is empty after any other end.
+// expiryCause says why the lock was lost, or is about to expire. It is empty if nothing is known.
 func (l *Lock) expiryCause() string {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -164,22 +165,35 @@ func (l *Lock) expiryCause() string {
 	return ""
 }
 
-// causes maps a weak.Pointer[LostError] to its *diagnosis. That is not a field, because
+// dataLoss is the cause of a loss that would otherwise look like a Break.
+type dataLoss struct{}
+
+func (dataLoss) String() string { return "the server has lost its data, as in a restart or a failover" }
+
+// explainTaken adds what the backend knows to the loss of a lock that the server no longer has. The caller
+// holds l.mu.
+func (l *Lock) explainTaken(lost *LostError) {
+	if witness, ok := l.lease.State.(hint.LossWitness); ok && witness.ServerLostData() {
+		lost.setCause(dataLoss{})
+	}
+}
+
+// causes maps a weak.Pointer[LostError] to its *diagnosis or dataLoss. That is not a field, because
 // callers compare LostError values with ==. Nor is it in a wrapper, because they assert the type.
 var causes sync.Map
 
 // setCause adds d to e's message, for as long as e is reachable.
-func (e *LostError) setCause(d *diagnosis) {
+func (e *LostError) setCause(d fmt.Stringer) {
 	key := weak.Make(e)
 	causes.Store(key, d)
 	runtime.AddCleanup(e, func(key weak.Pointer[LostError]) { causes.Delete(key) }, key)
 }
 
-// cause returns the text of e's diagnosis, or "".
+// cause returns the text that setCause has added, or "".
 func (e *LostError) cause() string {
 	value, _ := causes.Load(weak.Make(e))
 	runtime.KeepAlive(e)
-	if d, ok := value.(*diagnosis); ok {
+	if d, ok := value.(fmt.Stringer); ok {
 		return d.String()
 	}
 	return ""

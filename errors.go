@@ -62,7 +62,8 @@ type LostError struct {
 }
 
 // Error returns a message with the key, the token and the reason. After an expiry it also says for how
-// long the lock was not renewed, and why. That text is for people, and a copy of e lacks it.
+// long the lock was not renewed, and why. It also says if the server has lost its data. That text is for
+// people, and a copy of e lacks it.
 func (e *LostError) Error() string {
 	msg := fmt.Sprintf("locker: lock %q (token %d) lost: %v", e.Key, e.Token, e.Reason)
 	if cause := e.cause(); cause != "" {

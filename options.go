@@ -222,7 +222,7 @@ func WithWait(d time.Duration) Option {
 
 // WithNoWait makes a call try once, and fail with [ErrHeld] if the key has another holder or a
 // waiter. The call may overtake a goroutine of the same Client that has just reached the front of
-// the queue.
+// the queue. It still waits while a Redis server recovers from a restart or a failover.
 func WithNoWait() Option {
 	return option(func(s *settings) error { s.noWait = true; return nil })
 }

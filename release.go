@@ -218,7 +218,9 @@ func (l *Lock) explainMissingLease() error {
 	if l.left(l.client.clock.Now()) <= 0 {
 		return &Error{Op: "release", Key: l.lease.Key, Backend: l.client.backend(), Err: errOverdue}
 	}
-	return &LostError{Key: l.lease.Key, Token: l.lease.Token, Reason: ReasonTaken}
+	lost := &LostError{Key: l.lease.Key, Token: l.lease.Token, Reason: ReasonTaken}
+	l.explainTaken(lost)
+	return lost
 }
 
 // stopRenewals ends the lock's renewals and waits for those in flight to return, until deadline.

@@ -8,9 +8,11 @@ import (
 
 	"github.com/locker/locker"
 	"github.com/locker/locker/internal/backend"
+	"github.com/locker/locker/internal/hint"
 	"github.com/locker/locker/redisbackend/internal/notify"
 	"github.com/locker/locker/redisbackend/internal/redlock"
 	"github.com/locker/locker/redisbackend/internal/script"
+	"github.com/locker/locker/redisbackend/internal/transport"
 	"github.com/locker/locker/redisbackend/internal/waiting"
 )
 
@@ -29,8 +31,9 @@ func (b *Backend) Acquire(ctx context.Context, req locker.Request) (locker.Lease
 	if !req.NoWait {
 		wake = make(chan struct{}, 1)
 	}
-	b.hub.Add(req.ID, notify.Watcher{Key: req.Key, Wake: wake, Lost: req.Lost})
+	b.hub.Add(req.ID, notify.Watcher{Wake: wake, Lost: req.Lost})
 	w := waiter{backend: b, req: req}
+	w.deadline, _ = ctx.Deadline()
 	loop := waiting.Loop{
 		Poll: w.poll, Wake: wake, Closed: b.core.gate.Context().Done(),
 		Quorum: 1, Failover: b.router.Failover().Automatic,
@@ -48,8 +51,8 @@ func (b *Backend) Acquire(ctx context.Context, req locker.Request) (locker.Lease
 		pending := out.InDoubt || w.queued
 		return locker.Lease{}, b.core.acquireError(ctx, req, err, pending)
 	}
-	b.hub.Granted(req.ID)
 	out.Lease.State = &grant{owner: b.core, shared: req.Shared, inDoubt: out.InDoubt}
+	b.hub.Granted(out.Lease)
 	return out.Lease, nil
 }
 
@@ -57,6 +60,7 @@ func (b *Backend) Acquire(ctx context.Context, req locker.Request) (locker.Lease
 type waiter struct {
 	backend  *Backend
 	req      locker.Request
+	deadline time.Time // of the Acquire; zero if it has none
 	queued   bool      // it has had a position in the queue
 	requeued time.Time // when it last found that it had lost its position
 }
@@ -64,7 +68,7 @@ type waiter struct {
 // poll asks the server for the lock once. It is the [waiting.Loop]'s Poll.
 func (w *waiter) poll(ctx context.Context, mode script.Mode) (waiting.Outcome, error) {
 	b := w.backend
-	res, err := b.do(ctx, b.core.store.Acquire(w.req, mode))
+	res, err := b.do(ctx, b.core.store.Acquire(w.req, mode, b.recovery.forKey(w.req.Key)))
 	switch {
 	case err != nil:
 		return waiting.Outcome{InDoubt: res.InDoubt}, err
@@ -72,6 +76,9 @@ func (w *waiter) poll(ctx context.Context, mode script.Mode) (waiting.Outcome, e
 		return waiting.Outcome{InDoubt: res.InDoubt}, waiting.ErrFinished
 	case res.Status == script.OK:
 		return waiting.Outcome{Lease: script.Lease(w.req, res.Token, res.Sent), InDoubt: res.InDoubt}, nil
+	case res.Status == script.Recovering:
+		w.queued = mode != script.Once
+		return w.postponed(ctx, res), nil
 	case res.Status == script.Queued && mode == script.Poll: // it was queued before, so it had lost its position
 		w.requeued = time.Now()
 	}
@@ -84,6 +91,20 @@ func (w *waiter) poll(ctx context.Context, mode script.Mode) (waiting.Outcome, e
 	}
 	held := &locker.HeldError{Key: w.req.Key, Holder: res.Label, Remaining: res.Remaining}
 	return waiting.Outcome{Refusal: held, Delay: delay, InDoubt: res.InDoubt}, nil
+}
+
+// postponed returns the outcome of a poll that a recovering server has refused. Nobody is known to hold
+// the key, so even a request that does not wait for a holder polls again.
+func (w *waiter) postponed(ctx context.Context, res transport.Result) waiting.Outcome {
+	out := waiting.Outcome{
+		Refusal: w.backend.recovery.refusal(ctx, res.Remaining), Verdict: waiting.Undecided,
+		Delay: waiting.Delay(res.Remaining, res.Position), InDoubt: res.InDoubt,
+	}
+	if !endsBy(res.Remaining, w.deadline) {
+		out.Refusal = hint.PastDeadline{Err: out.Refusal}
+		out.Verdict = waiting.Hopeless
+	}
+	return out
 }
 
 // RefusesFor implements [locker.Refuser].

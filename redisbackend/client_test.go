@@ -44,7 +44,7 @@ func (h hook) ProcessPipelineHook(next redis.ProcessPipelineHook) redis.ProcessP
 func onClient(t *testing.T, client redis.UniversalClient) *redisbackend.Backend {
 	t.Helper()
 	t.Cleanup(func() { _ = client.Close() })
-	l, err := redisbackend.New(t.Context(), client, redisbackend.Options{})
+	l, err := redisbackend.New(t.Context(), client, redisbackend.Options{SkipRecovery: true})
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -402,7 +402,7 @@ func TestClusterIsolatedPrimary(t *testing.T) {
 					return d.DialContext(ctx, network, addr)
 				}
 			}
-			client, err := locker.New(openConfig(t, cluster.URL+params, locker.Config{Dial: dial}), locker.WithTTL(ttl))
+			client, err := locker.New(redistest.Open(t, cluster.URL+params, locker.Config{Dial: dial}), locker.WithTTL(ttl))
 			if err != nil {
 				t.Fatal(err)
 			}
@@ -418,16 +418,13 @@ func TestClusterIsolatedPrimary(t *testing.T) {
 			if next, err := cluster.Owner(t.Context(), slot); err != nil || next == owner {
 				t.Fatalf("the slot is that of member %d: %v", next, err)
 			}
-			next := acquire(t, open(t, cluster.URL), request("k"))
-			granted, told := time.Now(), lock.Err()
-			if params != "" && told == nil {
+			next := acquire(t, redistest.Open(t, cluster.URL, locker.Config{}), lasting(request("k"), ttl))
+			if lock.Err() == nil {
 				t.Errorf("another has been granted the lock, and the holder trusts it for another %v", time.Until(lock.Deadline()))
 			}
 			if next.Token <= lock.Token() {
 				t.Errorf("token %d follows %d", next.Token, lock.Token())
 			}
-			eventually(t, "the holder is told", func() bool { return lock.Err() != nil })
-			t.Logf("told %v after another was granted the lock", time.Since(granted))
 		})
 	}
 }

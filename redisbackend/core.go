@@ -40,6 +40,8 @@ type core struct {
 	servers  servers
 	examiner review.Examiner
 	outages  *outage.Tracker
+
+	allowEviction bool
 }
 
 func newCore(name string, opts Options) (*core, error) {
@@ -64,24 +66,25 @@ func newCore(name string, opts Options) (*core, error) {
 		store:    store,
 		logger:   cmp.Or(opts.Logger, slog.New(slog.DiscardHandler)),
 		examiner: review.Examiner{Store: store, Replicas: opts.Replicas},
+
+		allowEviction: opts.AllowEviction,
 	}, nil
 }
 
 // start checks the servers and adapts to their settings. It closes them if it fails.
-func (c *core) start(ctx context.Context, s servers) error {
+func (c *core) start(ctx context.Context, s servers) (review.Report, error) {
 	c.servers = s
 	report, err := c.examine(ctx, c.examiner)
+	if err == nil {
+		err = c.checkEviction(ctx, report)
+	}
 	if err != nil {
 		err = c.blamePool(err)
 		c.close()
-		return err
+		return review.Report{}, err
 	}
 	c.caps.Notifies = report.Publishes()
 	c.caps.ReportsLoss = report.Publishes()
-	for _, risk := range report.EvictionRisks() {
-		c.caps.EarlyFree |= locker.EarlyFreeEviction
-		c.logger.WarnContext(ctx, risk.Message, "backend", c.caps.Backend)
-	}
 	if err := report.Rejection(); err != nil {
 		c.logger.WarnContext(ctx, "the server rejected a command, so locks or jobs may not work",
 			"backend", c.caps.Backend, "error", err)
@@ -95,8 +98,23 @@ func (c *core) start(ctx context.Context, s servers) error {
 		c.store.Pin()
 	}
 	c.store.SetGrouped(report.Unsharded())
-	sweeper := keyspace.Sweeper{Store: c.store, Primaries: s.Primaries, Redlock: c.examiner.Redlock}
+	sweeper := keyspace.Sweeper{Store: c.store, Primaries: s.Primaries, Marked: report.Marked()}
 	c.gate.Go(func(ctx context.Context) { sweeper.Run(ctx, report.MayHavePinned()) })
+	return report, nil
+}
+
+// checkEviction refuses a server that evicts held locks, and warns of one that may.
+func (c *core) checkEviction(ctx context.Context, report review.Report) error {
+	for _, risk := range report.EvictionRisks() {
+		c.caps.EarlyFree |= locker.EarlyFreeEviction
+		switch {
+		case c.allowEviction:
+		case risk.Severity == locker.SeverityUnsafe:
+			return errors.New(risk.Message + "; to accept two holders, set allow_eviction=true in the URL or AllowEviction in the options")
+		default:
+			c.logger.WarnContext(ctx, risk.Message, "backend", c.caps.Backend)
+		}
+	}
 	return nil
 }
 
@@ -178,6 +196,8 @@ type grant struct {
 	shared   bool           // it is a reader
 	inDoubt  bool           // a copy of the request may still be in flight
 	released atomic.Bool    // a Release has succeeded
+
+	forgotten atomic.Bool // the server has lost it with its data
 }
 
 func (c *core) grantOf(lease locker.Lease) (*grant, error) {

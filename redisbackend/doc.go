@@ -21,8 +21,8 @@
 //	redis+cluster://user:password@h1:6379,h2,h3             rediss+cluster://
 //	redlock://user:password@h1:6379,h2,h3/0                 redlocks://
 //
-// The URL parameters prefix, retention, replicas, quarantine and durable set the fields of [Options]
-// and [RedlockOptions]. TLS is configured with ca, cert, key, server_name and skip_verify.
+// The URL parameters prefix, retention, replicas, skip_recovery, allow_eviction, quarantine and durable
+// set the fields of [Options] and [RedlockOptions]. TLS is configured with ca, cert, key, server_name and skip_verify.
 // The other parameters are:
 //
 //   - pool_size (20, also the maximum) limits the connections per server. The subscription takes
@@ -42,7 +42,8 @@
 //
 // # Unit tests with miniredis
 //
-// The backend works on github.com/alicebob/miniredis. Close the Client before miniredis.
+// The backend works on github.com/alicebob/miniredis. Close the Client before miniredis. It cannot
+// report a restart, so set skip_recovery=true, or Open logs a warning.
 //
 // To expire a lock, call SetTime with a time beyond the TTL, such as time.Now().Add(time.Hour). The
 // holder notices at its next renewal or Extend. After SetTime the server's clock stands still, so
@@ -57,16 +58,18 @@
 // A fencing token is the server's time in microseconds, or the previous token plus one if that is
 // greater. Tokens therefore increase even after a loss of data, unless the clock is also set back.
 //
-// Redis can lose a held lock in a restart without persistence, in a failover (see
-// [Options.Replicas]), and under an allkeys-* eviction policy. The holder finds out at its next
-// renewal. Until then, only the token protects the resource. [Backend.Review] reports which of these
-// apply to a server.
+// Redis can lose a held lock in a restart or a failover (see [Options.Replicas]). The holder is then
+// canceled, and the server grants nothing for the request's TTL, or for a minute at most. An acquire
+// waits for that even with NoWait, unless its deadline comes first. Behind Sentinels and in a cluster,
+// a grant or a renewal counts only if the replicas confirm it or the other servers vouch for the primary.
 //
 // # Assumptions
 //
-// The backend assumes that a key has one primary, which keeps its data, that its clock does not jump
-// forward, and that nobody revokes the lock. Once a key's state is gone, its next token relies on the
-// clock having passed the last one.
+// The backend assumes that the server's clock does not jump forward, that nobody revokes or deletes the
+// lock, and that one name leads to one primary at a time. If a server loses its data, a holder must
+// reach it within its recovery, or have no longer a TTL than that. A server that returns empty needs an
+// earlier client to tell it so. Once a key's state is gone, its next token relies on the clock having
+// passed the last one.
 //
 // [Redlock] assumes independent servers that evict no keys, clocks that do not jump forward and that
 // differ by less than the quarantine, and that [RedlockOptions.Durable] is set only if every write is

@@ -102,7 +102,6 @@ func TestEvictionIsReported(t *testing.T) {
 	for args, want := range map[string]locker.Severity{
 		"--maxmemory 1gb --maxmemory-policy noeviction":   locker.SeverityOK,
 		"--maxmemory 1gb --maxmemory-policy volatile-ttl": locker.SeverityOK,
-		"--maxmemory 1gb --maxmemory-policy allkeys-lru":  locker.SeverityUnsafe,
 		"--maxmemory-policy allkeys-lru":                  locker.SeverityWarning,
 		"--rename-command INFO hidden":                    locker.SeverityWarning,
 	} {
@@ -114,6 +113,23 @@ func TestEvictionIsReported(t *testing.T) {
 		early, risky := l.Capabilities().EarlyFree, want != locker.SeverityOK
 		if strings.Contains(early.String(), "eviction") != risky || strings.Contains(log.String(), "maxmemory-policy") != risky {
 			t.Errorf("%s: EarlyFree is %v, and the log is %q", args, early, &log)
+		}
+	}
+}
+
+func TestEvictingServerIsRefused(t *testing.T) {
+	t.Parallel()
+	group := servertest.RedisServers(t, 3, "--maxmemory", "1gb", "--maxmemory-policy", "allkeys-lru")
+	for _, rawURL := range []string{group.Members[0].URL, group.URL} {
+		refuses(t, rawURL, "allkeys-lru", "noeviction", "allow_eviction=true")
+		var log bytes.Buffer
+		cfg := locker.Config{Logger: slog.New(slog.NewTextHandler(&log, nil))}
+		l, err := locker.OpenLocker(t.Context(), servertest.SkipRecovery(rawURL+"?allow_eviction=true"), cfg)
+		servertest.Must(t, err)
+		got, early := finding(t, l, "eviction"), l.Capabilities().EarlyFree
+		servertest.Must(t, l.Close())
+		if got.Severity != locker.SeverityUnsafe || early&locker.EarlyFreeEviction == 0 || log.Len() > 0 {
+			t.Errorf("the finding is %v, EarlyFree is %v, and the log is %q", got, early, &log)
 		}
 	}
 }

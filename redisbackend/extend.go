@@ -50,6 +50,7 @@ func (b *Backend) ExtendBatch(ctx context.Context, leases []locker.Lease) []lock
 			results[i].Err = b.core.wrap(ctx, "extend", lease.Key, res.Err)
 		case res.Status != script.OK:
 			b.hub.Remove(lease.ID)
+			noteLoss(lease, res.Reply)
 			results[i].Err = locker.ErrLost
 		default:
 			lease.Start = res.Sent

@@ -207,7 +207,7 @@ func retrying(t *testing.T, server *servertest.Server) (b *redisbackend.Backend,
 		},
 	})
 	t.Cleanup(func() { _ = client.Close() })
-	b, err := redisbackend.New(t.Context(), client, redisbackend.Options{})
+	b, err := redisbackend.New(t.Context(), client, redisbackend.Options{SkipRecovery: true})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -373,7 +373,7 @@ func TestBreakByAClientThatRetries(t *testing.T) {
 	t.Cleanup(func() { _ = link.Close() })
 	client := redis.NewClient(&redis.Options{Addr: server.Addr, MaxRetries: 3, Dialer: link.DialContext})
 	t.Cleanup(func() { _ = client.Close() })
-	b, err := redisbackend.New(t.Context(), client, redisbackend.Options{})
+	b, err := redisbackend.New(t.Context(), client, redisbackend.Options{SkipRecovery: true})
 	if err != nil {
 		t.Fatal(err)
 	}

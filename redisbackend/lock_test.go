@@ -14,6 +14,7 @@ import (
 
 	"github.com/locker/locker"
 	"github.com/locker/locker/conformance"
+	"github.com/locker/locker/internal/test/servertest"
 	"github.com/locker/locker/redisbackend"
 )
 
@@ -145,7 +146,7 @@ func TestLostAnswerOfARelease(t *testing.T) {
 		"client with retries": func(net *conformance.Network) locker.Locker {
 			client := redis.NewClient(&redis.Options{Addr: server.Addr, Dialer: net.DialContext, MaxRetries: 3})
 			t.Cleanup(func() { _ = client.Close() })
-			l, err := redisbackend.New(t.Context(), client, redisbackend.Options{})
+			l, err := redisbackend.New(t.Context(), client, redisbackend.Options{SkipRecovery: true})
 			if err != nil {
 				t.Fatal(err)
 			}
@@ -480,7 +481,7 @@ func TestClientIsNotClosed(t *testing.T) {
 	t.Parallel()
 	server := start(t)
 	client := direct(t, server)
-	l, err := redisbackend.New(t.Context(), client, redisbackend.Options{Prefix: "mine:"})
+	l, err := redisbackend.New(t.Context(), client, redisbackend.Options{Prefix: "mine:", SkipRecovery: true})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -512,7 +513,7 @@ func TestConnectionsAreClosed(t *testing.T) {
 	t.Parallel()
 	server := start(t)
 	var open atomic.Int64
-	l, err := locker.OpenLocker(t.Context(), server.URL, locker.Config{
+	l, err := locker.OpenLocker(t.Context(), servertest.SkipRecovery(server.URL), locker.Config{
 		Dial: func(ctx context.Context, network, addr string) (net.Conn, error) {
 			conn, err := new(net.Dialer).DialContext(ctx, network, addr)
 			if err != nil {

@@ -6,6 +6,7 @@ import (
 	"testing"
 
 	"github.com/locker/locker"
+	"github.com/locker/locker/internal/test/servertest/redistest"
 )
 
 // The permissions in docs/redis.md are sufficient.
@@ -13,7 +14,7 @@ func TestLimitedRights(t *testing.T) {
 	t.Parallel()
 	server := start(t)
 	rights := "user app on >s3cret ~locker:* &locker:* -@all +eval +evalsha +subscribe +publish +select +ping +info +time +get " +
-		"+set +pexpire +@sortedset +scan +client|setname"
+		"+set +pexpire +@sortedset +scan +wait +client|setname"
 	args := make([]any, 0, 40)
 	args = append(args, "acl", "setuser")
 	for right := range strings.FieldsSeq(strings.TrimPrefix(rights, "user ")) {
@@ -22,7 +23,7 @@ func TestLimitedRights(t *testing.T) {
 	if err := direct(t, server).Do(t.Context(), args...).Err(); err != nil {
 		t.Fatal(err)
 	}
-	l := open(t, "redis://app:s3cret@"+server.Addr+"/1?client_name=billing")
+	l := redistest.Open(t, "redis://app:s3cret@"+server.Addr+"/1?client_name=billing", locker.Config{})
 	req := request("k")
 	req.Lost = func(locker.Reason) {}
 	lease := acquire(t, l, req)

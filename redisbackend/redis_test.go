@@ -29,7 +29,7 @@ func start(t testing.TB, args ...string) *servertest.Server {
 	return servertest.Redis(t, servertest.RedisOptions{Private: true, Args: args})
 }
 
-// open opens a Backend as another process would.
+// open opens a Backend as another process would, but does not wait for a new server.
 func open(t testing.TB, rawURL string) *redisbackend.Backend {
 	t.Helper()
 	return openConfig(t, rawURL, locker.Config{})
@@ -37,7 +37,7 @@ func open(t testing.TB, rawURL string) *redisbackend.Backend {
 
 func openConfig(t testing.TB, rawURL string, cfg locker.Config) *redisbackend.Backend {
 	t.Helper()
-	return redistest.Open(t, rawURL, cfg)
+	return redistest.Open(t, servertest.SkipRecovery(rawURL), cfg)
 }
 
 // direct returns a plain go-redis client.

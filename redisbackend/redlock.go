@@ -47,6 +47,8 @@ type RedlockOptions struct {
 	Durable bool
 	// Retention is as in [Options].
 	Retention time.Duration
+	// AllowEviction is as in [Options].
+	AllowEviction bool
 	// Logger is as in [Options].
 	Logger *slog.Logger
 }
@@ -83,7 +85,9 @@ func NewRedlock(ctx context.Context, clients []*redis.Client, opts RedlockOption
 }
 
 func newRedlock(ctx context.Context, configs []transport.Config, opts RedlockOptions) (*Redlock, error) {
-	c, err := newCore(redlockName, Options{Prefix: opts.Prefix, Retention: opts.Retention, Logger: opts.Logger})
+	c, err := newCore(redlockName, Options{
+		Prefix: opts.Prefix, Retention: opts.Retention, AllowEviction: opts.AllowEviction, Logger: opts.Logger,
+	})
 	if err != nil {
 		return nil, err
 	}
@@ -99,7 +103,7 @@ func newRedlock(ctx context.Context, configs []transport.Config, opts RedlockOpt
 	if !opts.Durable {
 		c.caps.EarlyFree = locker.EarlyFreeRestart // of a majority at once
 	}
-	if err := c.start(ctx, group); err != nil {
+	if _, err := c.start(ctx, group); err != nil {
 		return nil, err
 	}
 	c.trackOutages(group.Inspect, false)

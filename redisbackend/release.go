@@ -32,6 +32,7 @@ func (b *Backend) Release(ctx context.Context, lease locker.Lease) error {
 		case res.Status == script.Full && b.inDoubt.Has(lease.ID):
 			return errNotWithdrawn
 		case res.Status == script.Lost:
+			noteLoss(lease, res.Reply)
 			return locker.ErrLost
 		}
 		return err

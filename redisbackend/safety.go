@@ -2,9 +2,11 @@ package redisbackend
 
 // # Why it is safe
 //
-// It assumes that a key has one primary, which keeps its data, that its clock does not jump forward,
-// and that nobody revokes the lock. Once a key's state is gone, its next token relies on the clock
-// having passed the last one.
+// It assumes that the server's clock does not jump forward, that nobody revokes or deletes the
+// lock, and that one name leads to one primary at a time. If a server loses its data, a holder must
+// reach it within its recovery, or have no longer a TTL than that. A server that returns empty needs an
+// earlier client to tell it so. Once a key's state is gone, its next token relies on the clock having
+// passed the last one.
 //
 // Each write is one atomic script. A lease's Start is read before its script is sent, also in a batch,
 // and the server starts the TTL when the script runs. So the holder's deadline comes before the expiry.
@@ -56,6 +58,22 @@ package redisbackend
 // With [Options.Replicas], a grant, a renewal, a transfer or a write of a record counts only once that
 // many replicas have confirmed it. The same goes for readers, and for a repeated grant. Checks:
 // TestWriteNeedsAllOfItsReplicas, TestRecordsNeedThePrimaryAndItsReplicas.
+//
+// A server that has restarted or was promoted grants nothing, not even to a further reader, until a lease
+// with the request's TTL would have ended. It knows of that from its marker, from a client that knew its
+// address before it started, or from having rejoined a cluster. One that seems new first waits for
+// such clients. Checks: TestRestartGivesNoSecondHolder, TestPromotionGivesNoSecondHolder,
+// TestPromotionInAClusterGivesNoSecondHolder, TestRestartInAClusterGivesNoSecondHolder,
+// TestRecoveringServerFailsAnImpatientCall, TestLongLeaseIsCheckedWithinARecovery,
+// TestCheckOutlastsALoadingServer.
+//
+// Behind Sentinels and in a cluster, a write counts only if all replicas have confirmed it, or if a majority
+// of the Sentinels or primaries has vouched for its primary just before or since. So a replaced primary
+// renews nothing that outlasts its successor's recovery. Checks:
+// TestPartitionedSentinelPrimaryGivesNoSecondHolder, TestPartitionedClusterPrimaryGivesNoSecondHolder,
+// TestOneOfTwoReplicasIsNoWitness, TestReplacedClusterPrimaryIsNotVouchedFor.
+//
+// Open refuses a server that evicts keys without an expiry. Checks: TestEvictingServerIsRefused.
 //
 // A holder whose lock is broken or revoked is told on its channel, which each grant and transfer
 // stores. After a gap in its subscription, it asks the server. Checks: TestBreakPublishesTheLoss,

@@ -84,6 +84,18 @@ func makeReplica(t *testing.T, server, primary *servertest.Server) {
 	servertest.Must(t, direct(t, server).ReplicaOf(t.Context(), host, port).Err())
 }
 
+// startReplicated starts a primary with a replica, which confirms its writes while no majority vouches for it.
+func startReplicated(t *testing.T) *servertest.Server {
+	t.Helper()
+	primary := start(t, "--repl-diskless-sync-delay", "0")
+	makeReplica(t, start(t), primary)
+	admin := direct(t, primary)
+	eventually(t, "the replica confirms writes", func() bool {
+		return admin.Publish(t.Context(), "any", "").Err() == nil && admin.Wait(t.Context(), 1, 50*time.Millisecond).Val() == 1
+	})
+	return primary
+}
+
 func wantHeldOn(t *testing.T, server *servertest.Server, lease locker.Lease) {
 	t.Helper()
 	holding, err := open(t, "redis://"+server.Addr).Inspect(t.Context(), lease.Key)
@@ -157,11 +169,11 @@ func TestOpenWhileSentinelsDisagree(t *testing.T) {
 	for _, state := range []string{"a primary", "a replica", "down", "a primary, but they are two of five"} {
 		t.Run("the server that two name is "+state, func(t *testing.T) {
 			t.Parallel()
-			older, newer := start(t), start(t)
+			older, newer := start(t), startReplicated(t)
 			sentinels, rawURL := mockSentinels(t, sentinelReport{older, 0})
 			sentinels[0].report.Store(&sentinelReport{newer, 3})
 			for _, s := range sentinels[1:] {
-				s.delay.Store(int64(30 * time.Millisecond))
+				s.delay.Store(int64(200 * time.Millisecond))
 			}
 			want := newer
 			switch state {
@@ -188,7 +200,7 @@ func TestKeepsPrimaryAgainstMistakenSentinels(t *testing.T) {
 	for _, state := range []string{"a replica", "down", "a primary, but they are two of five"} {
 		t.Run("the server that two name is "+state, func(t *testing.T) {
 			t.Parallel()
-			former, primary := start(t), start(t)
+			former, primary := start(t), startReplicated(t)
 			sentinels, rawURL := mockSentinels(t, sentinelReport{primary, 3})
 			l := open(t, rawURL)
 			held := acquire(t, l, try("k"))

@@ -219,7 +219,7 @@ func TestSentinelsVanish(t *testing.T) {
 func testSentinelFailoverWithWaiters(t *testing.T) {
 	t.Parallel()
 	group := servertest.Sentinel(t, servertest.SentinelOptions{})
-	lockers := map[string]*redisbackend.Backend{"of a URL": open(t, group.URL), "handed in": handedIn(t, group, redisbackend.Options{})}
+	lockers := map[string]*redisbackend.Backend{"of a URL": open(t, group.URL), "handed in": handedIn(t, group, redisbackend.Options{SkipRecovery: true})}
 	for name, l := range lockers {
 		other := open(t, group.URL)
 		held := acquire(t, other, request(name))
@@ -316,7 +316,7 @@ func TestSentinelFailoverBegins(t *testing.T) {
 	servertest.Long(t)
 	t.Parallel()
 	group := servertest.Sentinel(t, servertest.SentinelOptions{})
-	all, some := open(t, group.URL+"?replicas=2"), open(t, group.URL+"?replicas=1")
+	all := open(t, group.URL+"?replicas=2")
 	lease := acquire(t, all, try("k"))
 	for _, s := range group.Sentinels { // or they would make it a replica again
 		if err := s.Pause(t.Context()); err != nil {
@@ -332,7 +332,6 @@ func TestSentinelFailoverBegins(t *testing.T) {
 	if got, err := all.Acquire(t.Context(), try("new")); err == nil {
 		t.Errorf("granted although the new primary does not know: %+v", got)
 	}
-	acquire(t, some, try("another"))
 }
 
 // subscriptions counts the Lockers that listen at the primary.
@@ -373,12 +372,10 @@ func TestSentinelIsolatedPrimary(t *testing.T) {
 		name      string
 		params    string
 		sentinels bool // can be reached by the holder
-		overlaps  bool // the holder believes in its lock although another has it
 	}{
-		{"all replicas demanded", "?replicas=2", false, false},
-		{"one replica demanded", "?replicas=1", false, false},
-		{"no replicas demanded", "", false, true},
-		{"the Sentinels are heard", "", true, false},
+		{"all replicas demanded", "?replicas=2", false},
+		{"one replica demanded", "?replicas=1", false},
+		{"the Sentinels are heard", "", true},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			t.Parallel()
@@ -432,9 +429,7 @@ func TestSentinelIsolatedPrimary(t *testing.T) {
 			granted := time.Now()
 			err = lock.Err()
 			switch {
-			case c.overlaps && err != nil:
-				t.Errorf("told %v although nothing has told the holder", err)
-			case !c.overlaps && err == nil && !c.sentinels:
+			case err == nil && !c.sentinels:
 				t.Errorf("another has been granted the lock %v ago, and the holder trusts it for another %v", time.Since(granted), time.Until(lock.Deadline()))
 			case c.sentinels: // at the next heartbeat at the latest
 				eventually(t, "the holder is told", func() bool { return lock.Err() != nil })
@@ -444,13 +439,6 @@ func TestSentinelIsolatedPrimary(t *testing.T) {
 			}
 			if next.Token <= lock.Token() {
 				t.Errorf("token %d follows %d", next.Token, lock.Token())
-			}
-			if c.overlaps {
-				if err := group.Rejoin(t.Context(), primary); err != nil {
-					t.Fatal(err)
-				}
-				// The Sentinels make the old primary a replica, which refuses the holder.
-				eventually(t, "the holder is told after the partition", func() bool { return lock.Err() != nil })
 			}
 		})
 	}

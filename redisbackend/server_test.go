@@ -65,7 +65,7 @@ func refusesConfig(t *testing.T, rawURL string, cfg locker.Config, words ...stri
 func TestBadURLs(t *testing.T) {
 	t.Parallel()
 	for url, word := range map[string]string{
-		"redis://127.0.0.1:1?pasword=s3cret":            `unsupported URL parameter "pasword" (supported: ca, cert,`,
+		"redis://127.0.0.1:1?pasword=s3cret":            `unsupported URL parameter "pasword" (supported: allow_eviction, ca, cert,`,
 		"redis://127.0.0.1:1?retention=1s":              "the minimum is 15s",
 		"redis://:s3cret@127.0.0.1:1?password=s3cret":   "both before the host and as parameters",
 		"rediss://127.0.0.1:1?ssl=false":                "turns TLS off",
@@ -196,7 +196,7 @@ func TestTLS(t *testing.T) {
 
 	client := redis.NewClient(&redis.Options{Addr: server.Addr, TLSConfig: server.TLS})
 	defer client.Close()
-	l, err := redisbackend.New(t.Context(), client, redisbackend.Options{})
+	l, err := redisbackend.New(t.Context(), client, redisbackend.Options{SkipRecovery: true})
 	if err != nil {
 		t.Fatal(err)
 	}

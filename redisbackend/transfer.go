@@ -21,7 +21,7 @@ func (b *Backend) Transfer(ctx context.Context, from locker.Lease, to locker.Req
 			return err
 		}
 		b.hub.Remove(from.ID)
-		b.hub.Add(to.ID, notify.Watcher{Key: to.Key, Lost: to.Lost})
+		b.hub.Add(to.ID, notify.Watcher{Lost: to.Lost})
 		res, err := b.transfer(ctx, from, to)
 		if err == nil && res.Status != script.OK {
 			err = locker.ErrLost
@@ -31,9 +31,9 @@ func (b *Backend) Transfer(ctx context.Context, from locker.Lease, to locker.Req
 			return err
 		}
 		b.received.Add(to.ID)
-		b.hub.Granted(to.ID)
 		lease = script.Lease(to, from.Token, res.Sent)
 		lease.State = &grant{owner: b.core}
+		b.hub.Granted(lease)
 		return nil
 	})
 	return lease, err

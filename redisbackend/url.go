@@ -109,7 +109,7 @@ func (t *target) open(ctx context.Context, cfg locker.Config) (locker.Locker, er
 	}
 	return newRedlock(ctx, configs, RedlockOptions{
 		Prefix: t.opts.Prefix, Retention: t.opts.Retention, Logger: t.opts.Logger,
-		Quarantine: t.quarantine, Durable: t.durable,
+		Quarantine: t.quarantine, Durable: t.durable, AllowEviction: t.opts.AllowEviction,
 	})
 }
 

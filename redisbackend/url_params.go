@@ -60,16 +60,17 @@ func (t *target) parseParams(u *url.URL) error {
 
 func (t *target) params() urlparam.Set {
 	params := urlparam.Set{
-		"db":            urlparam.Int(&t.redis.DB, 0),
-		"username":      urlparam.String(&t.redis.Username),
-		"password":      urlparam.String(&t.redis.Password),
-		"client_name":   urlparam.String(&t.redis.ClientName),
-		"pool_size":     urlparam.Int(&t.redis.PoolSize, 1),
-		"dial_timeout":  urlparam.Duration(&t.redis.DialTimeout),
-		"prefix":        urlparam.String(&t.opts.Prefix),
-		"retention":     urlparam.Duration(&t.opts.Retention),
-		"tls":           urlparam.Bool(&t.useTLS),
-		"ssl_cert_reqs": t.parseCertReqs,
+		"db":             urlparam.Int(&t.redis.DB, 0),
+		"username":       urlparam.String(&t.redis.Username),
+		"password":       urlparam.String(&t.redis.Password),
+		"client_name":    urlparam.String(&t.redis.ClientName),
+		"pool_size":      urlparam.Int(&t.redis.PoolSize, 1),
+		"dial_timeout":   urlparam.Duration(&t.redis.DialTimeout),
+		"prefix":         urlparam.String(&t.opts.Prefix),
+		"retention":      urlparam.Duration(&t.opts.Retention),
+		"allow_eviction": urlparam.Bool(&t.opts.AllowEviction),
+		"tls":            urlparam.Bool(&t.useTLS),
+		"ssl_cert_reqs":  t.parseCertReqs,
 	}
 	t.tls.AddTo(params)
 	if t.kind == kindRedlock {
@@ -77,6 +78,7 @@ func (t *target) params() urlparam.Set {
 		params["durable"] = urlparam.Bool(&t.durable)
 	} else {
 		params["replicas"] = urlparam.Int(&t.opts.Replicas, 0)
+		params["skip_recovery"] = urlparam.Bool(&t.opts.SkipRecovery)
 	}
 	if t.kind == kindSentinel {
 		params["sentinel_user"] = urlparam.String(&t.sentinelUser)

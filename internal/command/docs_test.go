@@ -51,7 +51,7 @@ func TestDemo(t *testing.T) {
 // TestCronRecipe runs the crontab line as two hosts with different clocks would.
 func TestCronRecipe(t *testing.T) {
 	t.Parallel()
-	url, bin := servertest.Redis(t, servertest.RedisOptions{Private: true}).URL, t.TempDir()
+	url, bin := servertest.SkipRecovery(servertest.Redis(t, servertest.RedisOptions{Private: true}).URL), t.TempDir()
 	if err := os.Symlink("/bin/pwd", filepath.Join(bin, "report")); err != nil {
 		t.Fatal(err)
 	}

@@ -39,6 +39,6 @@ func TestRedisSamples(t *testing.T) {
 			end := strconv.FormatInt(time.Now().Add(sample.TicketTTL).UnixMicro(), 10)
 			must(t, client.SetRange(ctx, key, int64(strings.Index(state, " ")+1), end).Err())
 		}
-		return sample.Store{URL: server.URL, Guard: checkValue(redisbackend.NewGuard(client).Read)}
+		return sample.Store{URL: servertest.SkipRecovery(server.URL), Guard: checkValue(redisbackend.NewGuard(client).Read)}
 	})
 }

@@ -58,7 +58,7 @@ var constructors = map[string]func(*testing.T) constructor{
 	"redis": func(t *testing.T) constructor {
 		client := redistest.Direct(t, servertest.Redis(t, servertest.RedisOptions{Private: true}))
 		return func(text func(string) string) (locker.Locker, error) {
-			return redisbackend.New(t.Context(), client, redisbackend.Options{Prefix: text("app:")})
+			return redisbackend.New(t.Context(), client, redisbackend.Options{Prefix: text("app:"), SkipRecovery: true})
 		}
 	},
 	"etcd": func(t *testing.T) constructor {

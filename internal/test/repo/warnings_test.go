@@ -40,6 +40,7 @@ var indirectWarnings = map[string][]textSource{
 	"job/advice.go: w.message":                                      {{"job/advice.go", ""}},
 	"open.go: warning":                                              urlWarnings,
 	"pgbackend/backend.go: b.noSequenceWarning()":                   {{"pgbackend/review.go", "noSequenceWarning"}},
+	"redisbackend/recovery.go: review.BlindRisk":                    {{"redisbackend/internal/review/roll_call.go", "BlindRisk"}},
 	"redisbackend/core.go: absent.Message":                          {{"redisbackend/internal/review/report.go", "Absent"}},
 	"redisbackend/core.go: risk.Message":                            {{"redisbackend/internal/review/report.go", "eviction"}},
 	"redisbackend/internal/redlock/election.go: quarantine.Error()": {{"redisbackend/internal/redlock/election.go", "verdict"}},

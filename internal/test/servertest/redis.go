@@ -69,6 +69,18 @@ func StartRedis(ctx context.Context, opts RedisOptions) (*Server, error) {
 	return s, nil
 }
 
+// SkipRecovery adds skip_recovery to a URL of Redis, so that Open does not wait for a server that has just
+// started. It returns any other URL unchanged.
+func SkipRecovery(rawURL string) string {
+	switch {
+	case !strings.HasPrefix(rawURL, "redis") && !strings.HasPrefix(rawURL, "valkey"):
+		return rawURL
+	case strings.Contains(rawURL, "?"):
+		return rawURL + "&skip_recovery=true"
+	}
+	return rawURL + "?skip_recovery=true"
+}
+
 func redisSocket(folder string) string { return filepath.Join(folder, "redis.sock") }
 func certFile(folder string) string    { return filepath.Join(folder, "cert.pem") }
 func keyFile(folder string) string     { return filepath.Join(folder, "key.pem") }

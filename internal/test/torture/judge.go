@@ -15,7 +15,7 @@ import (
 type judge struct {
 	caps    locker.Capabilities
 	cluster bool // the servers can fail over, and keep what they have acknowledged
-	keeps   bool // the single server is durable too, whatever Capabilities say
+	keeps   bool // a restart of the single server gives no key two holders, whatever Capabilities say
 	ttl     time.Duration
 	memory  time.Duration // how long an ended lock is remembered; longer than any pause of a process
 	guard   locker.Guard

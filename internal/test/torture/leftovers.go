@@ -116,8 +116,9 @@ func immortalRedis(ctx context.Context, s *servertest.Server) (left []string, er
 		if err != nil {
 			return nil, err
 		}
-		state := strings.HasSuffix(key, "}")                                       // a lock's state, which is kept for the retention period
-		if ttl > 10*time.Minute && !state || ttl == -1 && key != "locker:memory" { // the epoch marker of a Redlock server
+		state := strings.HasSuffix(key, "}") // a lock's state, which is kept for the retention period
+		marker := key == "locker:memory" || key == "locker:{%run}"
+		if ttl > 10*time.Minute && !state || ttl == -1 && !marker {
 			left = append(left, key)
 		}
 	}

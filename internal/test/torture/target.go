@@ -32,7 +32,7 @@ type target struct {
 	given     bool // the servers were named by -url
 	members   []*servertest.Server
 	leads     func(ctx context.Context, member int) (bool, error) // nil if there is no leader
-	keeps     bool                                                // the server keeps its data when it is killed
+	keeps     bool                                                // a restart gives no key two holders
 	warmUp    time.Duration                                       // how long new servers refuse to grant locks
 	immortal  func(context.Context, *servertest.Server) ([]string, error)
 	stop      func() error
@@ -51,7 +51,8 @@ type starter struct {
 // backends lists the backends that are tested by default.
 var backends = []starter{
 	{"redis", func(ctx context.Context, _ time.Duration) (*target, error) {
-		t, err := single(servertest.StartRedis(ctx, servertest.RedisOptions{Private: true}))
+		// Each restart loses all locks, which excuses no overlap.
+		t, err := single(servertest.StartRedis(ctx, servertest.RedisOptions{Args: []string{"--appendonly", "no"}}))
 		if err == nil {
 			t.keeps, t.immortal = true, immortalRedis
 		}

@@ -27,7 +27,7 @@ const (
 type Sweeper struct {
 	Store     *script.Store
 	Primaries func(context.Context) ([]*transport.Node, error)
-	Redlock   bool
+	Marked    bool              // each server has a marker, which never expires
 	cursors   map[string]uint64 // by address
 }
 
@@ -54,7 +54,7 @@ func (s *Sweeper) step(ctx context.Context) {
 			s.Store.Pin()
 		}
 		unreachable := err != nil && !transport.IsReply(err) // a server that refuses INFO is swept
-		if unreachable || !review.MayHavePinned(transport.Info(info), s.Redlock) {
+		if unreachable || !review.MayHavePinned(transport.Info(info), s.Marked) {
 			continue
 		}
 		cursor, ok := s.cursors[n.Addr]

@@ -4,21 +4,32 @@ package notify
 
 import (
 	"context"
+	"errors"
 	"strings"
 	"sync"
 	"sync/atomic"
+	"time"
 
 	"github.com/locker/locker"
 	"github.com/locker/locker/internal/backend"
+	"github.com/locker/locker/internal/pace"
+	"github.com/locker/locker/redisbackend/internal/script"
 	"github.com/locker/locker/redisbackend/internal/transport"
 )
 
 // Watcher receives the events of one request.
 type Watcher struct {
-	Key  string
 	Wake chan<- struct{}     // buffered; nil if the request does not wait
 	Lost func(locker.Reason) // called at most once; may be nil
-	held bool                // the request was granted
+	held *heldLock           // nil until the request is granted
+}
+
+// heldLock is the part of a lease that [Checks] need. A Hub may keep very many.
+type heldLock struct {
+	key   string
+	token uint64
+	ttl   time.Duration
+	state any // as in the lease
 }
 
 func (w *Watcher) wake() {
@@ -28,14 +39,28 @@ func (w *Watcher) wake() {
 	}
 }
 
-// LossCheck asks the server whether a request has lost its lock.
-type LossCheck func(ctx context.Context, key, id string) (lost bool, err error)
+const (
+	// A lease with a TTL above auditedTTL is renewed too seldom to find its loss within the recovery of a
+	// request with the default TTL. Its server gets a roll call after each auditPeriod instead.
+	auditedTTL, auditPeriod = 15 * time.Second, 5 * time.Second
+	// recheckDelay follows a check that has failed, as it does while a server loads its data.
+	recheckDelay = 500 * time.Millisecond
+)
+
+// Checks are how a Hub asks the server about the events that it may have missed.
+type Checks struct {
+	// IsLost reports whether a request has lost its lock.
+	IsLost func(context.Context, locker.Lease) (bool, error)
+	// RollCall returns the latest time at which a server of the leases took over, or zero if none of them is
+	// recovering. It may be nil.
+	RollCall func(context.Context, []locker.Lease) (script.Time, error)
+}
 
 // Hub shares one subscription among a Locker's requests. It subscribes in the background when the
 // first request needs it.
 type Hub struct {
 	start   func()
-	isLost  LossCheck
+	checks  Checks
 	refused atomic.Bool
 	missed  chan struct{} // events may have been missed
 
@@ -44,8 +69,8 @@ type Hub struct {
 }
 
 // NewHub returns a Hub that runs until gate closes.
-func NewHub(gate *backend.Gate, source Source, channel string, isLost LossCheck) *Hub {
-	h := &Hub{isLost: isLost, missed: make(chan struct{}, 1), watchers: make(map[string]*Watcher)}
+func NewHub(gate *backend.Gate, source Source, channel string, checks Checks) *Hub {
+	h := &Hub{checks: checks, missed: make(chan struct{}, 1), watchers: make(map[string]*Watcher)}
 	sub := Subscription{Source: source, Channel: channel, OnSubscribe: h.catchUp, OnMessage: h.deliver}
 	h.start = sync.OnceFunc(func() {
 		gate.Go(sub.Run)
@@ -69,14 +94,14 @@ func (h *Hub) Add(id string, w Watcher) {
 }
 
 // Granted records that a request has stopped waiting and holds its lock.
-func (h *Hub) Granted(id string) {
+func (h *Hub) Granted(lease locker.Lease) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	if w := h.watchers[id]; w != nil && w.Lost != nil {
+	if w := h.watchers[lease.ID]; w != nil && w.Lost != nil {
 		w.Wake = nil
-		w.held = true
+		w.held = &heldLock{key: lease.Key, token: lease.Token, ttl: lease.TTL, state: lease.State}
 	} else {
-		delete(h.watchers, id)
+		delete(h.watchers, lease.ID)
 	}
 }
 
@@ -122,38 +147,85 @@ func (h *Hub) catchUp(accepted bool) {
 	}
 }
 
-// check looks for lost locks after each catchUp, one pass at a time. A pass ends at the first error,
-// and leaves the rest to the renewals.
+// check looks for lost locks after each catchUp, one pass at a time.
+//
+// A subscription does not break if it is on another server of a cluster, or on a primary that was demoted.
+// So check also audits the leases that are seldom renewed.
 func (h *Hub) check(ctx context.Context) {
+	audit := time.NewTicker(auditPeriod)
+	defer audit.Stop()
+	subscribedBefore := false
+	var audited script.Time // the takeover after which the long leases were last verified
 	for {
 		select {
 		case <-h.missed:
+			h.checkAfterGap(ctx, subscribedBefore)
+			subscribedBefore = true
+		case <-audit.C:
+			audited = h.audit(ctx, audited)
 		case <-ctx.Done():
 			return
 		}
-		var failed atomic.Bool
-		transport.Each(h.held(), func(_ int, lock heldLock) {
-			if failed.Load() {
-				return
-			}
-			if lost, err := h.isLost(ctx, lock.key, lock.id); err != nil {
-				failed.Store(true)
-			} else if lost {
-				h.lose(lock.id)
-			}
-		})
 	}
 }
 
-type heldLock struct{ key, id string }
+// checkAfterGap verifies all leases. A server accepts subscriptions before it serves scripts, so it tries for as
+// long as a recovery can last.
+func (h *Hub) checkAfterGap(ctx context.Context, mayHaveRestarted bool) {
+	for began := time.Now(); time.Since(began) < script.MaxRecovery; {
+		held := h.held(0)
+		var err error
+		if mayHaveRestarted && h.checks.RollCall != nil {
+			_, err = h.checks.RollCall(ctx, held)
+		}
+		err = errors.Join(err, h.verify(ctx, held))
+		if !errors.Is(err, locker.ErrUnavailable) || !pace.Sleep(ctx, pace.Jitter(recheckDelay)) {
+			return
+		}
+	}
+}
 
-func (h *Hub) held() (locks []heldLock) {
+// audit verifies the long leases if a server has taken over at another time than audited, and returns the
+// next value of that.
+func (h *Hub) audit(ctx context.Context, audited script.Time) script.Time {
+	long := h.held(auditedTTL)
+	if len(long) == 0 || h.checks.RollCall == nil {
+		return audited
+	}
+	tookOver, _ := h.checks.RollCall(ctx, long) // the next audit asks again
+	if tookOver == 0 || tookOver == audited || h.verify(ctx, long) != nil {
+		return audited
+	}
+	return tookOver
+}
+
+// verify reports those of the leases that are lost. It ends at the first error.
+func (h *Hub) verify(ctx context.Context, leases []locker.Lease) error {
+	var failure atomic.Pointer[error]
+	transport.Each(leases, func(_ int, lease locker.Lease) {
+		if failure.Load() != nil {
+			return
+		}
+		if lost, err := h.checks.IsLost(ctx, lease); err != nil {
+			failure.Store(&err)
+		} else if lost {
+			h.lose(lease.ID)
+		}
+	})
+	if err := failure.Load(); err != nil {
+		return *err
+	}
+	return nil
+}
+
+// held returns the leases whose TTL exceeds the given one.
+func (h *Hub) held(ttl time.Duration) (leases []locker.Lease) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	for id, w := range h.watchers {
-		if w.held {
-			locks = append(locks, heldLock{w.Key, id})
+		if l := w.held; l != nil && l.ttl > ttl {
+			leases = append(leases, locker.Lease{Key: l.key, ID: id, Token: l.token, TTL: l.ttl, State: l.state})
 		}
 	}
-	return locks
+	return leases
 }

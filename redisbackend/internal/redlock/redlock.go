@@ -18,6 +18,7 @@ import (
 
 	"github.com/redis/go-redis/v9"
 
+	"github.com/locker/locker"
 	"github.com/locker/locker/internal/backend"
 	"github.com/locker/locker/internal/clock"
 	"github.com/locker/locker/redisbackend/internal/notify"
@@ -79,8 +80,10 @@ func New(gate *backend.Gate, configs []transport.Config, opts Options) (*Group, 
 		cfg.Ordered = true // a request that overtakes a release finds the vote taken
 		cfg.Check = func(ctx context.Context, conn *redis.Client) error { return g.mark(ctx, s, conn) }
 		s.Node = transport.Dial(cfg)
-		s.hub = notify.NewHub(gate, s, g.Store.Channel(), func(ctx context.Context, key, id string) (bool, error) {
-			return g.isLost(ctx, s, key, id)
+		s.hub = notify.NewHub(gate, s, g.Store.Channel(), notify.Checks{
+			IsLost: func(ctx context.Context, lease locker.Lease) (bool, error) {
+				return g.isLost(ctx, s, lease.Key, lease.ID)
+			},
 		})
 		g.servers = append(g.servers, s)
 	}

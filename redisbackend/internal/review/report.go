@@ -28,8 +28,8 @@ func (r Report) NeedsPinning() bool {
 }
 
 // MayHavePinned reports whether a server may have pinned locks, from this or an earlier policy:
-// whether it has keys without an expiry, other than Redlock's marker.
-func MayHavePinned(info transport.Info, redlock bool) bool {
+// whether it has keys without an expiry, other than its marker if it is marked.
+func MayHavePinned(info transport.Info, marked bool) bool {
 	_, databases, known := strings.Cut(string(info), "# Keyspace")
 	permanent := 0
 	for line := range strings.Lines(databases) {
@@ -39,7 +39,7 @@ func MayHavePinned(info transport.Info, redlock bool) bool {
 		}
 	}
 	markers := 0
-	if redlock {
+	if marked {
 		markers = 1
 	}
 	return !known || permanent > markers
@@ -47,7 +47,13 @@ func MayHavePinned(info transport.Info, redlock bool) bool {
 
 // MayHavePinned reports whether any server may have pinned locks.
 func (r Report) MayHavePinned() bool {
-	return slices.ContainsFunc(r.servers, func(s Server) bool { return MayHavePinned(s.info, r.examiner.Redlock) })
+	return slices.ContainsFunc(r.servers, func(s Server) bool { return MayHavePinned(s.info, r.Marked()) })
+}
+
+// Marked reports whether each server has a marker, for Redlock or for its recovery.
+func (r Report) Marked() bool {
+	rollCall := r.RollCall()
+	return r.examiner.Redlock || r.examiner.RollCall != nil && !rollCall.Blind && !rollCall.Denied
 }
 
 // Unsharded reports whether each server is known to have all keys itself.
@@ -171,6 +177,15 @@ func (Report) permissions(s Server) (locker.Severity, string) {
 	}
 	if s.noKeys {
 		problems = append(problems, "the user may not access all keys under the prefix")
+	}
+	if s.rollCall.Denied {
+		problems = append(problems, "the user may not access the marker, so a failover can give a key two holders")
+	}
+	if s.rollCall.Blind {
+		problems = append(problems, BlindRisk)
+	}
+	if s.refused["WAIT"] != nil {
+		problems = append(problems, "WAIT is refused, so locks are lost while the Sentinels or the other primaries cannot be reached")
 	}
 	for _, command := range []string{"PUBLISH", "SUBSCRIBE"} {
 		reply := s.refused[command]

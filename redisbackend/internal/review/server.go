@@ -29,6 +29,7 @@ type Server struct {
 
 	rejection error // the first unrecognized error reply to a command that locks need
 	unsharded bool  // see identify
+	rollCall  RollCall
 }
 
 // Examiner holds the settings that servers are checked against.
@@ -38,7 +39,9 @@ type Examiner struct {
 	Failover bool // a replica may have been the primary a moment ago
 	Redlock  bool
 	Durable  bool // Redlock relies on the servers' disks
-	Thorough bool // also try CONFIG GET, SCAN and SUBSCRIBE
+	Thorough bool // also try CONFIG GET, SCAN, SUBSCRIBE and WAIT
+
+	RollCall func(addr string) script.Call // nil if the recovery is skipped
 }
 
 // Examine checks the servers. It fails if too few can be used, or if locks cannot work on one of them.
@@ -101,18 +104,25 @@ func (e Examiner) examine(ctx context.Context, n *transport.Node) (Server, error
 			required = append(required, pipe.Do(ctx, "wait", 0, 1))
 		}
 		identities := e.identify(ctx, pipe)
+		rollCall := e.queueRollCall(ctx, pipe, n.Addr)
 		_, err := pipe.Exec(ctx)
 		connectionFailed := err != nil && !transport.IsReply(err)
 		if ping.Err() != nil || connectionFailed {
 			return Server{}, err
 		}
 		s := Server{addr: n.Addr, info: transport.Info(info.Val()), refused: make(map[string]error)}
+		s.rollCall = readRollCall(rollCall)
 		s.unsharded = !slices.ContainsFunc(identities, func(id *redis.Cmd) bool { return id.Val() != s.info.Field("run_id") })
 		err = cmp.Or(e.checkRole(s.info), s.checkCommands(required))
 		if err == nil && e.Thorough {
 			s.fsync = client.ConfigGet(ctx, "appendfsync").Val()["appendfsync"]
 			if err := client.Scan(ctx, 0, "", 1).Err(); transport.IsReply(err) {
 				s.refused["SCAN"] = err
+			}
+			if e.Failover {
+				if err := client.Do(ctx, "wait", 0, 1).Err(); transport.IsRefusal(err) {
+					s.refused["WAIT"] = err
+				}
 			}
 		}
 		return s, err

@@ -3,6 +3,7 @@ package script
 import (
 	"slices"
 	"strconv"
+	"time"
 )
 
 // Priority orders the calls that wait for a connection. The smallest goes first.
@@ -23,10 +24,18 @@ type Call struct {
 	Priority      Priority
 	NeedsReplicas bool // the result counts only when the required replicas have confirmed it
 	Asking        bool // send ASKING first, to follow a cluster's ASK redirect
+	Confirmation  Confirmation
 
 	store *Store
 	args  []string
 	alone bool // it shares no script
+}
+
+// Confirmation asks more replicas than are required to confirm a call with NeedsReplicas. The call does not
+// fail if they do not.
+type Confirmation struct {
+	Replicas int
+	Within   time.Duration
 }
 
 // At returns the call with another priority.

@@ -17,11 +17,13 @@ type mode struct {
 	release      func(name, id string, kind script.ReleaseKind) script.Call
 }
 
-func (f fixture) write(v script.Vote) script.Call { return f.Acquire(v.Request, script.Once) }
+func (f fixture) write(v script.Vote) script.Call {
+	return f.Acquire(v.Request, script.Once, script.Recovery{})
+}
 
 func (f fixture) read(v script.Vote) script.Call {
 	v.Shared = true
-	return f.Acquire(v.Request, script.Once)
+	return f.Acquire(v.Request, script.Once, script.Recovery{})
 }
 
 func leaseOf(v script.Vote) locker.Lease { return script.Lease(v.Request, 0, time.Time{}) }
@@ -151,7 +153,7 @@ func TestWithdrawalLeavesTheQueue(t *testing.T) {
 	for id, shared := range map[string]bool{"writer": false, "reader": true} {
 		req := vote(id).Request
 		req.Shared = shared
-		f.expect(script.Queued, f.Acquire(req, script.Wait))
+		f.expect(script.Queued, f.Acquire(req, script.Wait, script.Recovery{}))
 		f.expect(script.OK, f.ReleaseShared("k", id, script.Withdraw))
 		if f.expect(script.Held, f.Inspect("k")).Waiters > 0 {
 			t.Fatalf("the withdrawn %s still waits", id)

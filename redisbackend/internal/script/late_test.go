@@ -10,7 +10,7 @@ import (
 
 func TestLateRenewalDoesNotShortenALease(t *testing.T) {
 	f := newFixture(t)
-	acquire := func(v script.Vote) script.Call { return f.Acquire(v.Request, script.Once) }
+	acquire := func(v script.Vote) script.Call { return f.Acquire(v.Request, script.Once, script.Recovery{}) }
 	read := func(v script.Vote) script.Call {
 		v.Shared = true
 		return acquire(v)
@@ -37,7 +37,7 @@ func TestLateRenewalDoesNotShortenALease(t *testing.T) {
 
 func TestLateTransferChangesNothing(t *testing.T) {
 	f := newFixture(t)
-	from := locker.Lease{ID: "A", Token: f.expect(script.OK, f.Acquire(vote("A").Request, script.Once)).Token}
+	from := locker.Lease{ID: "A", Token: f.expect(script.OK, f.Acquire(vote("A").Request, script.Once, script.Recovery{})).Token}
 	end := func() script.Time {
 		held := f.expect(script.Held, f.Inspect("k"))
 		return held.Now.Add(held.Remaining)

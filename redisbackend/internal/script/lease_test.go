@@ -99,8 +99,8 @@ func TestFirstWaiterNeedsAFreeKey(t *testing.T) {
 	t.Parallel()
 	f := newFixture(t)
 	f.expect(script.OK, f.write(vote("holder")))
-	f.expect(script.Queued, f.Acquire(vote("A").Request, script.Wait))
-	poll := f.Acquire(vote("A").Request, script.Poll).Declare("holder")
+	f.expect(script.Queued, f.Acquire(vote("A").Request, script.Wait, script.Recovery{}))
+	poll := f.Acquire(vote("A").Request, script.Poll, script.Recovery{}).Declare("holder")
 	if reply, err := transport.Eval(t.Context(), f.client, poll); err != nil || reply.Status == script.OK {
 		t.Errorf("the first waiter was not refused: %+v, %v", reply, err)
 	}
@@ -141,7 +141,7 @@ func TestRevocationPublishesTheLoss(t *testing.T) {
 	t.Parallel()
 	f := newFixture(t)
 	other := f.otherProcess()
-	token := f.expect(script.OK, other.Acquire(vote("sender").Request, script.Once)).Token
+	token := f.expect(script.OK, other.Acquire(vote("sender").Request, script.Once, script.Recovery{})).Token
 	f.expect(script.OK, f.Transfer(locker.Lease{ID: "sender", Token: token}, vote("receiver").Request, 0))
 	from := locker.Lease{ID: "receiver", Token: token, State: backend.Revocation{}}
 	f.wantNotification("receiver", other.Transfer(from, vote("operator").Request, 0))

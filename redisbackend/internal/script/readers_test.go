@@ -21,11 +21,11 @@ func TestQueuedReadersAreWoken(t *testing.T) {
 		return locker.Request{Key: "k", ID: id, TTL: time.Minute, Shared: id[0] == 'r'}
 	}
 	enqueue := func(id string) { // with a last poll in the future, so that it need not poll
-		f.expect(script.Queued, f.Acquire(request(id), script.Wait))
+		f.expect(script.Queued, f.Acquire(request(id), script.Wait, script.Recovery{}))
 		member := f.client.ZRange(t.Context(), "{k}:order", -1, -1).Val()[0]
 		f.client.ZAdd(t.Context(), "{k}:seen", redis.Z{Member: member, Score: float64(in(time.Hour))})
 	}
-	f.expect(script.OK, f.Acquire(request("w1"), script.Once))
+	f.expect(script.OK, f.Acquire(request("w1"), script.Once, script.Recovery{}))
 	for i := range readers {
 		enqueue("r" + strconv.Itoa(i))
 	}
@@ -43,9 +43,9 @@ func TestQueuedReadersAreWoken(t *testing.T) {
 		if message, ok := event.(*redis.Message); !ok || strings.TrimSuffix(message.Payload, "\x7f") != "wake "+id {
 			t.Fatalf("got %v, %v; want a wake-up for %s", event, err, id)
 		}
-		f.expect(script.OK, f.Acquire(request(id), script.Poll))
+		f.expect(script.OK, f.Acquire(request(id), script.Poll, script.Recovery{}))
 	}
-	f.expect(script.Held, f.Acquire(request("r-late"), script.Poll))
+	f.expect(script.Held, f.Acquire(request("r-late"), script.Poll, script.Recovery{}))
 	if got := f.expect(script.Held, f.Inspect("k")); got.Readers != readers || got.Waiters != 2 {
 		t.Errorf("%d readers and %d waiters, want %d and 2", got.Readers, got.Waiters, readers)
 	}

@@ -38,6 +38,8 @@ func assemble(names ...string) Script {
 		source := fmt.Appendf(nil,
 			"local TOMBSTONE_TTL, LATE_TOMBSTONE_TTL, WAITER_TIMEOUT, GRACE = %s, %s, %s, %s\n",
 			micros(TombstoneTTL), micros(lateTombstoneTTL), micros(waiterTimeout), micros(Grace))
+		source = fmt.Appendf(source, "local MAX_RECOVERY, ROLL_CALL, EXAMINED, NO_MARKER = %s, %s, %s, %q\n",
+			micros(MaxRecovery), micros(RollCallTime), micros(examined), NoMarker)
 		for _, name := range names {
 			text, err := files.ReadFile("lua/" + name + ".lua")
 			if err != nil {

@@ -33,6 +33,7 @@ type cluster struct {
 	replicas int
 	gate     *backend.Gate
 	refresh  refresher
+	witness  *witness
 	layout   atomic.Pointer[layout] // written under mu
 
 	mu      sync.Mutex
@@ -55,6 +56,10 @@ func OpenCluster(ctx context.Context, cfg transport.Config, seeds []string, cust
 	}
 	if custom == nil {
 		c.cfg.Check = c.checkMember
+	}
+	c.witness = newWitness(c.gate, "the cluster's primaries", c.askPrimaries)
+	if custom != nil {
+		c.witness = newWitness(c.gate, "the client's sources of hash slots", c.askApplication)
 	}
 	c.layout.Store(&layout{})
 	primaries, err := c.Primaries(ctx)
@@ -92,12 +97,26 @@ func (c *cluster) nodes(addrs []string) (nodes []*transport.Node) {
 
 func (c *cluster) Owner(key string) string { return c.layout.Load().owner(Slot(key)) }
 
+func (c *cluster) MarkerSuffix(addr string) string { return c.layout.Load().markerSuffixes()[addr] }
+
 // hop is a call on its way to the node that has its key.
 type hop struct {
 	index   int // of the call and its result
 	call    script.Call
 	node    *transport.Node
 	request *transport.Request
+	rivaled bool // the node has a replica that may have replaced it
+}
+
+// start sends h to its node.
+func (c *cluster) start(ctx context.Context, h *hop) {
+	replicas := c.layout.Load().replicasOf(h.node.Addr)
+	h.rivaled = replicas > 0
+	h.call.Confirmation = script.Confirmation{}
+	if h.rivaled {
+		h.call.Confirmation = c.witness.plan(h.node.Addr, replicas)
+	}
+	h.request = &h.node.Start(ctx, h.call)[0]
 }
 
 func (c *cluster) Do(ctx context.Context, calls ...script.Call) []transport.Result {
@@ -106,12 +125,15 @@ func (c *cluster) Do(ctx context.Context, calls ...script.Call) []transport.Resu
 		hops[i] = hop{index: i, call: call, node: c.node(c.Owner(call.Keys[0]))}
 	}
 	for range maxRedirects {
-		for i, h := range hops {
-			hops[i].request = &h.node.Start(ctx, h.call)[0]
+		for i := range hops {
+			c.start(ctx, &hops[i])
 		}
 		redirected := hops[:0]
 		for _, h := range hops {
 			res := h.request.Wait()
+			if h.rivaled {
+				c.witness.verify(ctx, h.node.Addr, &res)
+			}
 			res.InDoubt = res.InDoubt || results[h.index].InDoubt
 			if c.redirect(&h, res.Err) {
 				redirected = append(redirected, h)

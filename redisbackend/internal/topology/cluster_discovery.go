@@ -150,11 +150,7 @@ func askLayout(ctx context.Context, n *transport.Node) (*layout, error) {
 func countReplicas(ctx context.Context, primaries []*transport.Node) int {
 	replies, _ := transport.Survey[string]{
 		Enough: func([]string) bool { return true },
-		Ask: func(ctx context.Context, n *transport.Node) (string, error) {
-			return transport.Query(ctx, n, func(ctx context.Context, client redis.UniversalClient) (string, error) {
-				return client.ClusterNodes(ctx).Result()
-			})
-		},
+		Ask:    askNodes,
 	}.Run(ctx, primaries[:min(len(primaries), surveySize)])
 	if len(replies) == 0 {
 		return 0

@@ -31,6 +31,8 @@ const (
 	secondOpinionTimeout = time.Second
 	// roleTimeout is how long a disputed primary gets to confirm its role, including the connection.
 	roleTimeout = 2 * time.Second
+	// maxVouchTime limits how long the Sentinels' word lasts if they are slow to replace a primary.
+	maxVouchTime = 3 * vouchTime
 )
 
 // sentinel is a Router for the primary that Sentinels name.
@@ -46,6 +48,7 @@ type sentinel struct {
 	replicas  int
 	gate      *backend.Gate
 	refresh   refresher
+	monitored monitored
 	demoted   atomic.Pointer[transport.Node] // a primary that has replied READONLY since the last reload
 
 	mu      sync.Mutex
@@ -59,9 +62,15 @@ func OpenSentinel(ctx context.Context, primary, sentinels transport.Config, addr
 		name: name, cfg: primary, login: sentinels, sentinels: dialAll(sentinels, addrs),
 		gate: backend.NewGate(), refresh: make(refresher, 1), choice: newChoice(len(addrs)),
 	}
+	s.monitored.witness = newWitness(s.gate, "the Sentinels", s.reload)
+	s.monitored.witness.asked = time.Now()
 	if err := s.reload(ctx); err != nil {
 		s.Close()
 		return nil, err
+	}
+	if s.replicas > 0 { // a short-lived process need not count them
+		s.monitored.replicas = s.replicas
+		s.monitored.counted = time.Now()
 	}
 	s.refresh.start(s.gate, s.reload)
 	for _, n := range s.sentinels {
@@ -133,6 +142,7 @@ func (s *sentinel) reload(ctx context.Context) error { return s.survey(ctx, s.se
 func (s *sentinel) survey(ctx context.Context, nodes []*transport.Node, heard ...sentinelView) error {
 	primary, known := s.current()
 	p := poll{demoted: primary != nil && s.demoted.Swap(nil) == primary}
+	began := time.Now()
 	asking := ctx
 	if len(heard) > 0 { // Survey waits long for a first reply, and the other Sentinels may be silent
 		var cancel context.CancelFunc
@@ -154,6 +164,7 @@ func (s *sentinel) survey(ctx context.Context, nodes []*transport.Node, heard ..
 	if len(p.views) == 0 {
 		return fmt.Errorf("no Sentinel named the primary: %w", transport.Join(errs))
 	}
+	s.vouch(p.views, began)
 	if primary == nil {
 		for _, view := range p.views {
 			s.replicas = max(s.replicas, view.replicas)
@@ -174,6 +185,21 @@ func (s *sentinel) survey(ctx context.Context, nodes []*transport.Node, heard ..
 		s.refresh.request()
 	}
 	return nil
+}
+
+// vouch tells the witness of the primary that most of the listed Sentinels have named since began.
+func (s *sentinel) vouch(views []sentinelView, began time.Time) {
+	votes := make(map[string]int)
+	lasts := maxVouchTime
+	for _, view := range views {
+		lasts = min(lasts, max(vouchTime, view.downAfter))
+		votes[view.primary]++
+	}
+	for addr, n := range votes {
+		if n > len(s.sentinels)/2 {
+			s.monitored.witness.vouch(addr, began.Add(lasts))
+		}
+	}
 }
 
 func (s *sentinel) challenger(views []sentinelView) (addr string, ok bool) {
@@ -241,6 +267,8 @@ func (s *sentinel) ask(ctx context.Context, n *transport.Node) (sentinelView, er
 		view.primary = net.JoinHostPort(addr.Val()[0], addr.Val()[1])
 		view.epoch, _ = strconv.Atoi(details.Val()["config-epoch"])
 		view.replicas, _ = strconv.Atoi(details.Val()["num-slaves"])
+		millis, _ := strconv.Atoi(details.Val()["down-after-milliseconds"])
+		view.downAfter = time.Duration(millis) * time.Millisecond
 		view.peers, _ = strconv.Atoi(details.Val()["num-other-sentinels"])
 		return view, nil
 	})
@@ -257,32 +285,24 @@ func (s *sentinel) current() (primary *transport.Node, epoch int) {
 }
 
 func (s *sentinel) Do(ctx context.Context, calls ...script.Call) []transport.Result {
+	if calls[0].NeedsReplicas {
+		s.monitored.witness.refresh() // so that a busy process never waits for replicas
+	}
 	primary, _ := s.current()
-	results := primary.Do(ctx, calls...)
+	results := s.monitored.do(ctx, primary, calls)
 	if transport.HasCode(results[0].Err, "READONLY") {
 		s.demoted.Store(primary)
 	}
 	s.refresh.check(primary, results[0])
 	if successor, _ := s.current(); successor != primary {
-		repeatOn(ctx, successor, calls, results)
+		repeatFailed(calls, results, func(interrupted []script.Call) []transport.Result {
+			return s.monitored.do(ctx, successor, interrupted)
+		})
 	}
 	return results
 }
 
-// repeatOn repeats the calls that a failover has interrupted, and replaces their results.
-func repeatOn(ctx context.Context, successor *transport.Node, calls []script.Call, results []transport.Result) {
-	repeats := make(map[int]*transport.Request)
-	for i, res := range results {
-		if errors.Is(res.Err, locker.ErrUnavailable) {
-			repeats[i] = &successor.Start(ctx, calls[i])[0]
-		}
-	}
-	for i, request := range repeats {
-		res := request.Wait()
-		res.InDoubt = res.InDoubt || results[i].InDoubt
-		results[i] = res
-	}
-}
+func (*sentinel) MarkerSuffix(string) string { return "" }
 
 func (s *sentinel) Owner(string) string {
 	primary, _ := s.current()

@@ -20,8 +20,9 @@ type configuration struct {
 type sentinelView struct {
 	configuration
 	replicas  int
-	peers     int  // the number of other Sentinels that it knows, listed in the URL or not
-	announced bool // it has just published +switch-master
+	downAfter time.Duration // the silence after which it suspects the primary; 0 if unknown
+	peers     int           // the number of other Sentinels that it knows, listed in the URL or not
+	announced bool          // it has just published +switch-master
 }
 
 // poll is the result of one survey of the Sentinels.

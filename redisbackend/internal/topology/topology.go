@@ -23,6 +23,8 @@ type Router interface {
 	Do(ctx context.Context, calls ...script.Call) []transport.Result
 	// Owner returns the address of the primary that has a key, as far as it is known.
 	Owner(key string) string
+	// MarkerSuffix returns the argument of [script.Store.Marker] for the primary at addr.
+	MarkerSuffix(addr string) string
 	// Primaries returns the servers that together have all keys.
 	Primaries(ctx context.Context) ([]*transport.Node, error)
 	// Failover describes what happens when a primary fails.

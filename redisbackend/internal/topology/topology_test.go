@@ -96,6 +96,7 @@ func TestLowerEpochIsNotTakenFromOneSentinel(t *testing.T) {
 				return client
 			},
 		}
+		s.monitored.witness = newWitness(s.gate, "the Sentinels", s.reload)
 		s.sentinels = dialAll(s.cfg, []string{"s", "ss", "sss"})
 		s.hear(sentinelView{configuration: configuration{"new:6379", 5}, announced: true})
 		if err := s.reload(t.Context()); err != nil || s.primary.Addr != want {

@@ -24,7 +24,7 @@ var (
 	// errClosed is temporary, because a topology closes a Node when it moves to another server.
 	errClosed = backend.Unavailable(errors.New("the server is no longer in use"))
 	// ErrReplicas means that a call took effect on the primary, but was not confirmed.
-	ErrReplicas = backend.Unavailable(fmt.Errorf("too few replicas confirmed within %v", replicaTimeout))
+	ErrReplicas = backend.Unavailable(fmt.Errorf("too few replicas confirmed within %v", ReplicaTimeout))
 )
 
 // Ended is like ctx.Err, but also notices a deadline whose timer has not fired yet.

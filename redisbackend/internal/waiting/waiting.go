@@ -50,12 +50,23 @@ var retryBackoff = pace.Backoff{Min: 300 * time.Millisecond, Max: maxPoll}
 // ErrFinished is the error for a request that the server has already seen end.
 var ErrFinished = errors.New("the request was already released, withdrawn or expired: retry with a new ID")
 
+// Verdict says whether a request that was refused polls again.
+type Verdict uint8
+
+// The verdicts.
+const (
+	Taken     Verdict = iota // another request has the key, so only a request that waits polls again
+	Undecided                // the server cannot tell yet whether the key is free, so any request does
+	Hopeless                 // it cannot tell before the caller's deadline, so none does
+)
+
 // Outcome is the result of a poll.
 type Outcome struct {
 	Lease   locker.Lease
 	Refusal error         // why the lock was not granted; nil if it was
 	Delay   time.Duration // until the next poll
 	InDoubt bool          // a copy of the request has an unknown outcome; also set with an error
+	Verdict Verdict       // what follows a Refusal
 }
 
 // Delay returns the time until a waiter's next poll. No event announces the end of a lease, so the
@@ -92,7 +103,7 @@ func (l *Loop) Run(ctx context.Context) (Outcome, error) {
 		switch {
 		case err == nil && out.Refusal == nil:
 			return out, nil
-		case err == nil && l.Wake == nil:
+		case err == nil && l.isFinal(out.Verdict):
 			return out, finalRefusal(out)
 		case err == nil:
 			l.refusal = out.Refusal
@@ -119,7 +130,10 @@ func (l *Loop) Run(ctx context.Context) (Outcome, error) {
 	}
 }
 
-// finalRefusal returns the error for a request that was refused and does not wait.
+// isFinal reports whether a refusal ends the request.
+func (l *Loop) isFinal(v Verdict) bool { return v == Hopeless || v == Taken && l.Wake == nil }
+
+// finalRefusal returns the error for a request that was refused and does not poll again.
 func finalRefusal(out Outcome) error {
 	if out.InDoubt { // callers do not withdraw after a plain ErrHeld
 		return fmt.Errorf("%w, and an earlier copy of the request may still arrive", out.Refusal)

@@ -234,8 +234,8 @@ func released(token uint64) string {
 func leftovers(ctx context.Context, admin *redis.Client, prefix string) (all, immortal []string, err error) {
 	keys := admin.Scan(ctx, 0, prefix+"*", 1000).Iterator()
 	for key := range keys.Vals(ctx) {
-		if key == prefix+"memory" {
-			continue // the epoch marker, which a Redlock server keeps while it is in use
+		if key == prefix+"memory" || strings.HasPrefix(key, prefix+"{%run") {
+			continue // a marker, of which each server keeps one
 		}
 		ttl, err := admin.TTL(ctx, key).Result()
 		if err != nil {

@@ -1,5 +1,5 @@
 -- See Store.Acquire.
-return serve_unless_full(function(ttl, label, mode)
+return serve_unless_full(function(ttl, label, mode, age, marker)
   local req = request()
   local lock = load()
 
@@ -10,6 +10,10 @@ return serve_unless_full(function(ttl, label, mode)
     lock.ends = renewed(lock.ends, ttl)
     save(lock)
     return reply('ok', lock.token)
+  end
+  local recovery = not lock.held and recovery_left(ttl, age, marker)
+  if recovery then
+    return postpone(req, lock, mode, recovery)
   elseif not is_next(req, lock, mode) then
     return refuse(req, lock, mode)
   elseif not bury(req, lock, 'lost') then

@@ -17,7 +17,7 @@ local function may_pass_queue(req, lock, mode)
   return not has_queue(lock, mode) or is_at_front() or is_next(req, lock, mode)
 end
 
-return serve_unless_full(function(ttl, label, mode)
+return serve_unless_full(function(ttl, label, mode, age, marker)
   local lock = load()
   member = readers.member()
   local req = request()
@@ -34,6 +34,11 @@ return serve_unless_full(function(ttl, label, mode)
   elseif was_granted then -- a retry
     readers.renew(lock, renewed(ends, ttl))
     return reply('ok', readers.by_id(me).token)
+  end
+  -- Other readers prove nothing, because the server may have lost a later writer.
+  local recovery = not writer_holds and recovery_left(ttl, age, marker)
+  if recovery then
+    return postpone(req, lock, mode, recovery)
   elseif writer_holds or not may_pass_queue(req, lock, mode) then
     return refuse(req, lock, mode)
   elseif not bury(req, lock, 'lost') then

@@ -96,14 +96,27 @@ local function is_next(req, lock, mode)
   return first == '' or first == req.member or may_overtake(req, freed_at(lock))
 end
 
--- Queues a request that waits, and describes the holder. No request is queued during a migration,
+-- Queues a request that waits, and returns what enqueue does. No request is queued during a migration,
 -- because the queue may still be on the other server.
+local function keep_place(req, lock, mode, arrival)
+  if mode == 'once' or req.migrating then
+    return 0, false
+  end
+  local position, added = enqueue(req, arrival)
+  update_head(lock)
+  return position, added
+end
+
+-- Refuses a request because of the holder, which it describes, or because of other waiters.
 local function refuse(req, lock, mode, arrival)
   local more = lock.held and {remaining = lock.ends - req.now, id = lock.id, label = lock.label} or {}
-  local added = false
-  if mode ~= 'once' and not req.migrating then
-    more.position, added = enqueue(req, arrival)
-    update_head(lock)
-  end
+  local position, added = keep_place(req, lock, mode, arrival)
+  more.position = position
   return reply(added and 'queued' or 'held', 0, more)
+end
+
+-- Refuses a request for the rest of the server's recovery.
+local function postpone(req, lock, mode, remaining)
+  local position = keep_place(req, lock, mode)
+  return reply('recovering', 0, {remaining = remaining, position = position})
 end

@@ -3,7 +3,7 @@ return serve(function(ttl)
   local lock = load()
 
   if not lock.held or lock.id ~= me then
-    return reply('lost')
+    return reply('lost', lock.token, {})
   end
   lock.ends = renewed(lock.ends, ttl)
   overwrite(lock)

@@ -4,7 +4,7 @@ return serve(function(ttl)
   local ends = readers.hold(lock) and readers.ends(me) or 0
 
   if ends <= now then
-    return reply('lost')
+    return reply('lost', lock.token, {})
   end
   ignore_maxmemory()
   readers.renew(lock, renewed(ends, ttl))

@@ -8,7 +8,7 @@ return serve(function()
   end
 
   if not lock.held then
-    return reply('ok', 0, {waiters = waiters})
+    return reply('ok', me ~= '' and lock.token or 0, {waiters = waiters})
   elseif readers.hold(lock) then
     local reader = readers.by_id(readers.ends(me) > now and me or (readers.last()))
     return reply('held', reader.token, {

@@ -49,7 +49,7 @@ return serve(function(kind)
     if kind == 'withdraw' then
       return reply('full')
     end
-    return reply(done and 'ok' or 'lost')
+    return done and reply('ok') or reply('lost', lock.token, {})
   elseif not outcome or outcome == 'expired' then
     redis.call('SET', tombstone(me), done and 'done' or 'lost', 'PX', keep)
   elseif late then
@@ -61,5 +61,5 @@ return serve(function(kind)
     readers.wake() -- this request may have held them back
   end
   local succeeded = done or outcome == 'done'
-  return reply(succeeded and 'ok' or 'lost')
+  return succeeded and reply('ok') or reply('lost', lock.token, {})
 end)

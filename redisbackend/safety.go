@@ -71,7 +71,8 @@ package redisbackend
 // of the Sentinels or primaries has vouched for its primary just before or since. So a replaced primary
 // renews nothing that outlasts its successor's recovery. Checks:
 // TestPartitionedSentinelPrimaryGivesNoSecondHolder, TestPartitionedClusterPrimaryGivesNoSecondHolder,
-// TestOneOfTwoReplicasIsNoWitness, TestReplacedClusterPrimaryIsNotVouchedFor.
+// TestOneOfTwoReplicasIsNoWitness, TestReplacedClusterPrimaryIsNotVouchedFor,
+// TestFailoverClientNeedsAWitness.
 //
 // Open refuses a server that evicts keys without an expiry. Checks: TestEvictingServerIsRefused.
 //

@@ -88,9 +88,10 @@ func TestPartitionedSentinelPrimaryGivesNoSecondHolder(t *testing.T) {
 	servertest.Long(t)
 	servertest.RequireIsolation(t)
 	t.Parallel()
-	for name, connect := range sentinelUsers {
+	for _, name := range []string{"url", "without-wait"} { // a failover client could not even reconnect
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
+			connect := sentinelUsers[name]
 			group := servertest.Sentinel(t, servertest.SentinelOptions{})
 			primary, err := group.Primary(t.Context())
 			servertest.Must(t, err)
@@ -168,6 +169,28 @@ func TestOneOfTwoReplicasIsNoWitness(t *testing.T) {
 		if _, err := l.Extend(t.Context(), held); !errors.Is(err, locker.ErrUnavailable) {
 			t.Fatalf("a renewal without witnesses returned %v", err)
 		}
+	}
+}
+
+// The process keeps its connections to the primary, but reaches no Sentinel.
+func TestFailoverClientNeedsAWitness(t *testing.T) {
+	servertest.Long(t)
+	t.Parallel()
+	for _, name := range []string{"own-client", "own-cluster-client"} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			group := servertest.Sentinel(t, servertest.SentinelOptions{Replicas: 1})
+			l := sentinelUsers[name](t, group, locker.Config{})
+			held := acquire(t, l, try("k"))
+			for _, s := range group.Sentinels {
+				servertest.Must(t, s.Kill(t.Context()))
+			}
+			do(t, group.Members[1], "replicaof", "no", "one")
+			time.Sleep(2 * time.Second) // for longer than their word lasts
+			if _, err := l.Extend(t.Context(), held); !errors.Is(err, locker.ErrUnavailable) {
+				t.Errorf("a renewal without witnesses returned %v", err)
+			}
+		})
 	}
 }
 

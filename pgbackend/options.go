@@ -54,7 +54,7 @@ type Options struct {
 // Listen selects the sessions that run LISTEN to hear requests from [Backend.Break].
 //
 // A session that listens gives up just the lock that Break names. One that does not is terminated,
-// with all its locks. But every NOTIFY in the database wakes every session that listens, so dozens
+// or Break fails if it has other locks. But every NOTIFY in the database wakes every session that listens, so dozens
 // of them slow down an application that uses NOTIFY.
 //
 // Choose ListenNever if the application sends many notifications. Choose ListenAlways if even a lock

@@ -126,33 +126,37 @@ func (b *Backend) callRecord(ctx context.Context, op string, rec locker.Record, 
 }
 
 func (b *Backend) createRecords(ctx context.Context) error {
-	err := errors.New("ddl is false")
-	if !b.opts.WithoutDDL {
-		_, err = b.pool.Exec(ctx, b.records.Create())
+	if pgpublication.WouldCover(b.records.Table, func(query string) bool { return b.says(ctx, query) }) {
+		return pgpublication.Refuse(b.adviseRecords(errors.New("it would be published")))
 	}
-	if err == nil && b.publishesRecords(ctx) {
-		pgpublication.Warn(ctx, b.opts.Logger, name, b.records.Definition())
+	if b.opts.WithoutDDL {
+		return b.adviseRecords(errors.New("ddl is false"))
 	}
-	switch code := pgerr.Code(err); {
-	case code == wire.UniqueViolation, code == wire.DuplicateTable, code == wire.DuplicateObject:
+	_, err := b.pool.Exec(ctx, b.records.Create())
+	switch pgerr.Code(err) {
+	case wire.UniqueViolation, wire.DuplicateTable, wire.DuplicateObject:
 		return nil // another client was first
-	case code == wire.InsufficientPrivilege, b.opts.WithoutDDL:
-		return backend.Setup(fmt.Errorf("cannot create the table for records (%w): have an administrator run %s%s; %s",
-			err, pgschema.Ensure(b.records.Table, "<role>", pgschema.Denied(err)), b.records.Definition(), b.grantRecords()))
+	case wire.InsufficientPrivilege:
+		return b.adviseRecords(err)
 	}
 	return err
 }
 
-// publishesRecords reports whether a publication covers the table of records. The role may not see the
-// catalog, so an error counts as false.
-func (b *Backend) publishesRecords(ctx context.Context) bool {
-	rows, err := b.pool.Query(ctx, pgpublication.Covers(b.records.Table))
+// adviseRecords adds the statements that create the table of records to the reason why that was not done.
+func (b *Backend) adviseRecords(reason error) error {
+	return backend.Setup(fmt.Errorf("cannot create the table for records (%w): have an administrator run %s%s; %s",
+		reason, pgschema.Ensure(b.records.Table, "<role>", pgschema.Denied(reason)), b.records.Definition(), b.grantRecords()))
+}
+
+// says reports whether a query returns true. The role may not see the catalog, so an error counts as false.
+func (b *Backend) says(ctx context.Context, query string) bool {
+	rows, err := b.pool.Query(ctx, query)
 	if err != nil || len(rows) != 1 {
 		return false
 	}
-	var covered bool
-	err = rows[0].Scan(&covered)
-	return err == nil && covered
+	var result bool
+	err = rows[0].Scan(&result)
+	return err == nil && result
 }
 
 func (b *Backend) grantRecords() string {

@@ -160,9 +160,8 @@ func TestRecordInOpenTransaction(t *testing.T) {
 
 func TestReviewSaysWhetherRecordsSurvive(t *testing.T) {
 	t.Parallel()
-	server := start(t, "-c", "fsync=on", "-c", "synchronous_commit=on")
-	wantFinding(t, open(t, server.URL), "persistence", locker.SeverityOK)
-	wantFinding(t, open(t, server.URL+"&synchronous_commit=off"), "persistence", locker.SeverityWarning)
+	wantFinding(t, open(t, start(t, "-c", "fsync=on", "-c", "synchronous_commit=off").URL), "persistence", locker.SeverityOK)
+	wantFinding(t, open(t, start(t, "-c", "fsync=off").URL), "persistence", locker.SeverityWarning)
 }
 
 // Sessions that hold locks and stay healthy are no reason to repeat a statement that ends new ones.

@@ -62,16 +62,25 @@ func (b *Backend) review(ctx context.Context) ([]locker.Finding, error) {
 		finding("replicas", standbys == 0, "no standby is connected",
 			"locks are not replicated: a failover frees them, and the old primary grants them until it is stopped"),
 		finding("persistence", durable, "job records survive a crash",
-			"a crash or power loss can lose the latest job records: set fsync and synchronous_commit to on, "+
-				"so that commits wait for the disk and any synchronous standby"),
+			"a crash or power loss can lose the latest job records: set fsync to on"),
 	}
 	if logsRounds := slowMillis >= 0 && slowMillis <= 2*maxWait.Milliseconds(); logsRounds {
 		findings = append(findings, slowLogFinding(slowMillis, role))
 	}
-	if b.publishesRecords(ctx) {
+	if sequence != 0 && b.says(ctx, query.IsOpenToAll(sequence)) {
+		findings = append(findings, b.openSequenceFinding(role))
+	}
+	if b.says(ctx, pgpublication.Covers(b.records.Table)) {
 		findings = append(findings, pgpublication.Finding(b.records.Definition(), GuardTable))
 	}
 	return findings, nil
+}
+
+func (b *Backend) openSequenceFinding(role string) locker.Finding {
+	sequence := b.tokens.Sequence
+	return locker.Finding{Topic: "sequence", Severity: locker.SeverityWarning, Message: fmt.Sprintf(
+		"every role can change the token sequence, and so make tokens go backwards: have its owner run, "+
+			"with a GRANT for each role that takes locks: %s; %s", sequence.Grant(role), sequence.RevokeFromAll())}
 }
 
 func slowLogFinding(millis int64, role string) locker.Finding {

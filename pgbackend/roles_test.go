@@ -151,6 +151,7 @@ func TestReadOnlyRole(t *testing.T) {
 	inspectOnly := func(token uint64, cause string) {
 		t.Helper()
 		l := open(t, app)
+		defer l.Close() // a role that is connected would get the sequence
 		if holding, err := l.Inspect(t.Context(), "held"); err != nil || holding.Token != token {
 			t.Errorf("Inspect = %+v, %v; want token %d", holding, err, token)
 		}
@@ -161,7 +162,12 @@ func TestReadOnlyRole(t *testing.T) {
 	}
 	exec(t, admin, "ALTER ROLE app SET default_transaction_read_only = on")
 	inspectOnly(0, "default_transaction_read_only") // the sequence does not exist yet
+	eventually(t, "the role's sessions have ended", func() bool {
+		return len(column(t, admin, "SELECT usename::text FROM pg_stat_activity WHERE usename = 'app'")) == 0
+	})
 	held := acquire(t, open(t, server.URL), request("held"))
+	inspectOnly(held.Token, "GRANT USAGE, SELECT, UPDATE")
+	exec(t, admin, "GRANT USAGE, SELECT, UPDATE ON SEQUENCE public.locker_tokens TO PUBLIC")
 	inspectOnly(held.Token, "default_transaction_read_only")
 
 	exec(t, admin, "REVOKE ALL ON SEQUENCE public.locker_tokens FROM PUBLIC; GRANT pg_read_all_data TO app")

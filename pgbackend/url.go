@@ -27,7 +27,7 @@ func open(ctx context.Context, cfg locker.Config) (locker.Locker, error) {
 		"max_locks": urlparam.Int(&opts.MaxLocks, 1),
 		"listen":    opts.Listen.parse,
 	}
-	config, err := pgurl.Config(cfg, params)
+	config, err := pgurl.Config(cfg, params, pgurl.Namespace{Param: "prefix", Default: DefaultPrefix, Suffix: ":"})
 	if err != nil {
 		return nil, wrap("open", "", err)
 	}

@@ -34,8 +34,8 @@ type Options struct {
 	// and raises the idle limit to the connections that it uses. It closes the pool when it is closed,
 	// or when New fails.
 	OwnsDB bool
-	// Logger receives a warning if unused rows cannot be deleted, if PostgreSQL's synchronous_commit
-	// is lowered, or if a new table becomes part of a publication. It may be nil.
+	// Logger receives a warning if unused rows cannot be deleted, or if PostgreSQL's configuration
+	// stops waiting for its synchronous standby. It may be nil.
 	Logger *slog.Logger
 }
 
@@ -93,8 +93,9 @@ type Backend struct {
 // exception is SET timestamp: never run it on a MySQL pool that the locks share, because it changes
 // the clock that decides when they expire.
 //
-// If your PostgreSQL sessions have set a higher synchronous_commit than their default when you call
-// New, the locks use that level, and keep it even if you later lower the server's.
+// On PostgreSQL, the locks' writes always wait for the disk, and for a synchronous standby unless the
+// server's own configuration skips it. If your sessions have set a higher synchronous_commit than their
+// default when you call New, the locks use that level, and keep it even if you later lower the server's.
 func New(ctx context.Context, db *sql.DB, dialect Dialect, opts Options) (*Backend, error) {
 	if db == nil {
 		return nil, backend.Wrap(string(dialect), "open", "", errors.New("the database is nil"))
@@ -188,14 +189,16 @@ func (s *store) setUp(ctx context.Context) (settings, error) {
 	if err != nil {
 		return nil, s.explain(err)
 	}
-	s.warnOfLowDefault(ctx, server)
 	_, err = s.Get(ctx, floorKey)
 	missing := dberr.Classify(err) == sqlerr.MissingTable
+	if missing && s.wouldPublish(ctx, s.sql.table) {
+		return nil, pgpublication.Refuse(err)
+	}
 	if !missing || !s.mayCreate {
 		return server, explainForeign(err, s.sql.table)
 	}
 	// On PostgreSQL, IF NOT EXISTS can fail when another process creates the table at the same time.
-	createErr := s.explain(s.createTable(ctx, s.sql.table, s.sql.create))
+	createErr := s.explain(s.createTable(ctx, s.sql.create))
 	_, err = s.Get(ctx, floorKey)
 	if err != nil && createErr != nil {
 		err = createErr
@@ -223,15 +226,17 @@ func (s *store) setUpGroups() {
 	})
 }
 
-func (s *store) createTable(ctx context.Context, table, statement string) error {
+func (s *store) createTable(ctx context.Context, statement string) error {
 	_, err := trusted(ctx, s, pool.Writing, func(c pool.Session) (int64, error) {
 		if err := verify(c, s.sql.selectState()); err != nil {
 			return 0, err
 		}
 		return c.Exec(statement)
 	})
-	if err == nil && s.postgresSays(ctx, pgpublication.Covers(table)) {
-		pgpublication.Warn(ctx, s.logger, string(Postgres), statement)
-	}
 	return err
+}
+
+// wouldPublish reports whether creating a table could stop the application's logical replication.
+func (s *store) wouldPublish(ctx context.Context, table string) bool {
+	return pgpublication.WouldCover(table, func(query string) bool { return s.postgresSays(ctx, query) })
 }

@@ -322,13 +322,11 @@ func (d database) testCrash(t *testing.T) {
 	check(t, err)
 }
 
-func TestAsynchronousCommitIsDeclared(t *testing.T) {
+func TestAsynchronousCommitIsNoRisk(t *testing.T) {
 	t.Parallel()
-	d := startPostgres(t, "-c", "fsync=on")
-	durable, lossy := open(t, d.url, locker.Config{}), open(t, d.url+"&synchronous_commit=off", locker.Config{})
-	wantFinding(t, durable, "persistence", locker.SeverityOK)
-	wantFinding(t, lossy, "persistence", locker.SeverityWarning)
-	if extra := lossy.Capabilities().EarlyFree &^ durable.Capabilities().EarlyFree; extra != locker.EarlyFreeRestart {
-		t.Errorf("synchronous_commit=off adds %q to EarlyFree, want restart", extra)
+	b := open(t, startPostgres(t, "-c", "fsync=on", "-c", "synchronous_commit=off").url, locker.Config{})
+	wantFinding(t, b, "persistence", locker.SeverityOK)
+	if early := b.Capabilities().EarlyFree; early != locker.EarlyFreeFailover {
+		t.Errorf("EarlyFree is %q, want failover", early)
 	}
 }

@@ -8,6 +8,7 @@ import (
 	"strings"
 
 	"github.com/locker/locker/internal/backend"
+	"github.com/locker/locker/internal/backend/pgcommit"
 )
 
 // Dialect selects the SQL for a database. It is also the backend's name in errors.
@@ -64,15 +65,16 @@ var postgresSyntax = syntax{
 	insert: `INSERT INTO {table} ({columns}) SELECT ?, ?, ?, ?, ?, ?, {now}
 		WHERE NOT EXISTS (SELECT 1 FROM {table} WHERE lock_key = '' AND token >= ?) AND {mayWrite}
 		ON CONFLICT DO NOTHING`,
-	raiseFloor: `INSERT INTO {table} AS stored ({columns}) VALUES ('', '', '', '', ?, 0, 0)
+	raiseFloor: `INSERT INTO {table} AS stored ({columns}) SELECT '', '', '', '', ?, 0, 0 WHERE {mayWrite}
 		ON CONFLICT (lock_key) DO UPDATE SET token = GREATEST(stored.token, ?)`,
 	// The session may belong to the application, so its value can differ from the default.
 	settings: `SELECT name, setting FROM pg_settings WHERE name IN ('synchronous_commit', 'fsync', 'transaction_read_only')
-		UNION ALL SELECT 'default_commit', reset_val FROM pg_settings WHERE name = 'synchronous_commit'`,
+		UNION ALL SELECT 'default_commit', reset_val FROM pg_settings WHERE name = 'synchronous_commit'
+		UNION ALL SELECT 'commit_overridden', (` + pgcommit.Overridden + `)::text FROM pg_settings WHERE name = 'synchronous_commit'`,
 	activity: `SELECT left(query, 40) FROM pg_stat_activity
 		WHERE state = 'active' AND wait_event_type IS DISTINCT FROM 'Client' AND query LIKE '/* locker %'`,
 	trustFor:   postgresTrust,
-	durability: "synchronous_commit=on and fsync=on",
+	durability: "fsync=on",
 }
 
 var mysqlSyntax = syntax{

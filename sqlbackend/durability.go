@@ -8,12 +8,13 @@ import (
 	"sync"
 	"time"
 
-	"github.com/locker/locker/internal/backend"
+	"github.com/locker/locker/internal/backend/pgcommit"
 	"github.com/locker/locker/sqlbackend/internal/pool"
 )
 
-// On PostgreSQL, a write commits with its session's current default of synchronous_commit. SET on the
-// application's pool cannot lower that, but an operator can, as when a standby has died.
+// On PostgreSQL, a write commits with its session's current default of synchronous_commit, within the rule of
+// package pgcommit. SET on the application's pool cannot lower that, but an operator can, as when a standby
+// has died.
 
 // commitLevels are the values of synchronous_commit, strongest first.
 var commitLevels = []string{"remote_apply", "on", "remote_write", "local", "off"}
@@ -27,7 +28,8 @@ func commitCondition(server settings) string {
 	level := server.commitLevel()
 	switch {
 	case server.followsDefault():
-		return "(current_setting('synchronous_commit') = 'remote_apply' OR " + pool.UseDefaultLevel + " IS NOT NULL)"
+		return "CASE WHEN current_setting('synchronous_commit') = 'remote_apply' THEN true " +
+			"WHEN " + pool.UseDefaultLevel + " NOT IN ('local', 'off') THEN true ELSE " + pgcommit.Flush + " END"
 	case !server.durable():
 		return "true"
 	}
@@ -37,33 +39,19 @@ func commitCondition(server settings) string {
 }
 
 // followsDefault reports whether writes follow the default level. They do not if the application has
-// asked for a stronger one on its own sessions, which is then kept.
+// asked for a stronger one on its own sessions, or raiseCommitLevel has. That one is then kept.
 func (s settings) followsDefault() bool {
 	return s.isPostgres() && s.commitLevel() == s["default_commit"]
 }
 
-// lowDefault selects true if a level that risks locks does not come from the server's configuration.
-// The level is $1, either off or local.
-const lowDefault = `SELECT source IN ('client', 'user', 'database', 'database user', 'global', 'session')
-	AND ($1::text = 'off' OR current_setting('synchronous_standby_names') <> '')
-	FROM pg_settings WHERE name = 'synchronous_commit'`
-
-// warnOfLowDefault warns if the connection string, the role or the database has lowered the level.
-// Those hide the server's own level, so writes cannot return to it.
-func (s *store) warnOfLowDefault(ctx context.Context, server settings) {
-	if s.hasLowDefault(ctx, server) {
-		s.logger.WarnContext(ctx, lowDefaultWarning,
-			"backend", string(Postgres), "level", server.commitLevel(), backend.RiskKey, "two holders")
+// raiseCommitLevel replaces the levels that PostgreSQL has reported with those that writes get.
+func (s settings) raiseCommitLevel() {
+	if s.is("commit_overridden", "true") && isWeaker(s.commitLevel(), "remote_write") {
+		s["synchronous_commit"] = "on" // as if the application had asked for it
 	}
-}
-
-const lowDefaultWarning = "the connection string, role or database lowers synchronous_commit, " +
-	"so a failover or crash can give a lock two holders: set synchronous_commit=on for the locks' connections, " +
-	"which then wait for any synchronous standby, even one that is down"
-
-func (s *store) hasLowDefault(ctx context.Context, server settings) bool {
-	level := server.commitLevel()
-	return isWeaker(level, "remote_write") && s.postgresSays(ctx, lowDefault, level)
+	if s.is("default_commit", "off") {
+		s["default_commit"] = "local"
+	}
 }
 
 // forgetDrop is how long writes must have been durable again before another drop is reported. Sessions
@@ -87,7 +75,7 @@ func (d *durability) observe(ctx context.Context, level string) {
 	}
 	news := d.noteDrop(level)
 	if news {
-		d.logger.WarnContext(ctx, "durability has dropped: the server's synchronous_commit was lowered, so a failover or crash can free locks",
+		d.logger.WarnContext(ctx, "durability has dropped: the server's synchronous_commit was lowered, so a failover can free locks",
 			"backend", string(Postgres), "was", d.atOpen, "now", level)
 	}
 }

@@ -76,21 +76,19 @@ func TestFollowsLoweredSynchronousCommit(t *testing.T) {
 	}
 }
 
-func TestWarnsOfLoweredDefault(t *testing.T) {
+// Without a standby, a lower level takes nothing from a write.
+func TestLoweredSynchronousCommitIsNoDropWithoutAStandby(t *testing.T) {
 	t.Parallel()
 	d := startPostgres(t)
-	d.exec(t, "CREATE ROLE hasty SUPERUSER LOGIN; ALTER ROLE hasty SET synchronous_commit = off")
-	for params, want := range map[string]bool{
-		"":                                  false,
-		"&synchronous_commit=off":           true,
-		"&synchronous_commit=local":         false, // there is no standby
-		"&user=hasty":                       true,
-		"&user=hasty&synchronous_commit=on": false,
-	} {
-		var log strings.Builder
-		check(t, open(t, d.url+params, locker.Config{Logger: slog.New(slog.NewTextHandler(&log, nil))}).Close())
-		if got := strings.Contains(log.String(), "two holders"); got != want {
-			t.Errorf("with %q: warned = %v, want %v", params, got, want)
-		}
+	var log strings.Builder
+	b := open(t, d.url, locker.Config{Logger: slog.New(slog.NewTextHandler(&log, nil))})
+	d.exec(t, "ALTER SYSTEM SET synchronous_commit = off")
+	d.exec(t, "SELECT pg_reload_conf()")
+	servertest.Eventually(t, "the setting applies", func() bool {
+		return d.count(t, "pg_settings WHERE name = 'synchronous_commit' AND setting = 'off'") == 1
+	})
+	acquire(t, b, "k")
+	if check(t, b.Close()); log.Len() > 0 {
+		t.Errorf("the log is %q", &log)
 	}
 }

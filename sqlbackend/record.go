@@ -9,6 +9,7 @@ import (
 
 	"github.com/locker/locker"
 	"github.com/locker/locker/internal/backend"
+	"github.com/locker/locker/internal/backend/pgpublication"
 	"github.com/locker/locker/internal/backend/pgrecord"
 	"github.com/locker/locker/internal/backend/sqlerr"
 	"github.com/locker/locker/sqlbackend/internal/dberr"
@@ -52,13 +53,11 @@ func (s *statements) recordStatements() recordSQL {
 	stem := s.name[:min(len(s.name), maxName-len(suffix))]
 	r := recordSQL{table: s.qualify(stem + suffix)}
 	if s.postgres {
-		r.Statements = pgrecord.New(r.table)
-		r.Claim += ", CASE WHEN " + s.mayWrite + " THEN 0 END"
+		r.Statements = pgrecord.New(r.table, s.mayWrite)
+		r.Claim += ", 0" // a sessionState
 	} else {
 		r.Statements = mysqlRecords(r.table, s.mayWrite)
 	}
-	r.Write += " AND " + s.mayWrite
-	r.Delete += " AND " + s.mayWrite
 	r.Read = "SELECT COALESCE(token, 0), COALESCE(seq, 0), value, " + s.state +
 		" FROM (SELECT 1 AS one) always LEFT JOIN (" + r.Read + ") found ON true LIMIT 1"
 	return r
@@ -83,10 +82,10 @@ func mysqlRecords(table, mayWrite string) pgrecord.Statements {
 			SELECT ?, ?, X'', ?, 0, X'' FROM DUAL WHERE ` + mayWrite + `
 			ON DUPLICATE KEY UPDATE version = ?,
 				seq = CASE WHEN token < ? THEN 0 ELSE seq END, token = GREATEST(token, ?)`,
-		Write:   write + `<= ?`,
+		Write:   write + `<= ? AND ` + mayWrite,
 		WriteTx: write + `< ?`,
 		Read:    `SELECT token, seq, value FROM ` + table + row,
-		Delete:  `DELETE FROM ` + table + row,
+		Delete:  `DELETE FROM ` + table + row + ` AND ` + mayWrite,
 	}
 }
 
@@ -129,8 +128,12 @@ func (s *store) ClaimRecord(ctx context.Context, key string, token uint64) (lock
 		return rec, err
 	}
 	rec, err := trusted(ctx, s, pool.Recording, claim)
-	if dberr.Classify(err) == sqlerr.MissingTable && s.mayCreate {
-		createErr := s.createTable(ctx, s.records.table, s.records.Create)
+	missing := dberr.Classify(err) == sqlerr.MissingTable
+	if missing && s.wouldPublish(ctx, s.records.table) {
+		return locker.Record{}, pgpublication.Refuse(explain(err, s.records.table, s.records.Create))
+	}
+	if missing && s.mayCreate {
+		createErr := s.createTable(ctx, s.records.Create)
 		rec, err = trusted(ctx, s, pool.Recording, claim)
 		if err != nil && createErr != nil {
 			err = createErr

@@ -34,9 +34,6 @@ func (s *store) review(ctx context.Context) ([]locker.Finding, error) {
 		persistence.Severity = locker.SeverityWarning
 		persistence.Message = "a crash or power loss can free locks and lose the latest job records: set " + s.sql.durability +
 			"; commits then wait for the disk and any synchronous replica"
-	} else if s.hasLowDefault(ctx, server) {
-		persistence.Severity = locker.SeverityWarning
-		persistence.Message = lowDefaultWarning
 	} else if !server.durable() {
 		persistence.Message = "unknown: the server does not report " + s.sql.durability
 	}

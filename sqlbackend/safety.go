@@ -89,7 +89,9 @@ package sqlbackend
 //   - Every read of a lock checks that the server is the writable primary. Checks:
 //     TestReadsLeaveAFencedPrimary, TestSharedStatements.
 //   - PostgreSQL rejects a standby's writes itself. A write restores a synchronous_commit that the
-//     session has lowered, except one that raises the floor. Checks: TestPostgresSettings.
+//     session has lowered. It always waits for the disk, and for a standby that only the role, the
+//     database or the client skips. Checks: TestPostgresSettings,
+//     TestWritesSurviveACrashWithoutSynchronousCommit, TestWritesWaitForAStandbyThatTheRoleSkips.
 //   - On MySQL and MariaDB, every write has the condition that the server is not read-only, and that
 //     the session commits and replicates it. MySQL needs an earlier statement to find an open
 //     transaction. Checks: TestEveryMySQLWriteChecksItsSession, TestSharedStatements.

@@ -22,6 +22,9 @@ func (s *store) settings(ctx context.Context) (settings, error) {
 		for _, row := range rows {
 			got[row[0]] = strings.ToLower(row[1])
 		}
+		if got.isPostgres() {
+			got.raiseCommitLevel()
+		}
 		return got, err
 	})
 }

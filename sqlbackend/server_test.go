@@ -180,8 +180,8 @@ func TestPostgresSettings(t *testing.T) {
 	})
 
 	t.Run("MissingSettings", func(t *testing.T) {
-		d.exec(t, "CREATE SCHEMA bare; CREATE TABLE bare.pg_settings (name text, setting text, reset_val text)")
-		b := open(t, d.url+"&search_path=bare,pg_catalog", locker.Config{})
+		d.exec(t, "CREATE SCHEMA bare; CREATE TABLE bare.pg_settings (name text, setting text, reset_val text, source text)")
+		b := open(t, d.url+"&search_path=bare,pg_catalog&table=locker_leases", locker.Config{})
 		acquire(t, b, "k")
 		findings, err := b.Review(ctx)
 		if check(t, err); !strings.HasPrefix(findings[0].Message, "unknown") || b.Capabilities().EarlyFree&locker.EarlyFreeRestart == 0 {

@@ -9,7 +9,6 @@ import (
 	"github.com/redis/go-redis/v9/logging"
 
 	backendutil "github.com/locker/locker/internal/backend"
-	"github.com/locker/locker/internal/backend/pgpublication"
 )
 
 // silenceClientLibraries stops go-redis from logging the errors that it also returns.
@@ -46,7 +45,7 @@ func (h warningHandler) Handle(_ context.Context, record slog.Record) error {
 		case "backend": // there is only one
 		case backendutil.RiskKey:
 			report = warn
-		case "key", pgpublication.RemedyKey:
+		case "key":
 			report = warn
 			fallthrough
 		default:

@@ -23,7 +23,7 @@ func init() {
 
 func open(ctx context.Context, cfg locker.Config) (locker.Locker, error) {
 	settings, params := opener.New(cfg.Logger)
-	config, err := pgurl.Config(cfg, params)
+	config, err := pgurl.Config(cfg, params, pgurl.Namespace{Param: "table", Default: "locker_leases", Suffix: ".locker_leases"})
 	if err != nil {
 		return nil, err
 	}

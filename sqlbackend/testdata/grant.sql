@@ -35,7 +35,7 @@
 ), granted AS (
 	INSERT INTO "public"."locker_leases" AS stored (lock_key, version, request_id, holder, token, ttl_ns, written_us)
 	SELECT key, $5, new_id, new_holder, GREATEST(token + 1, now), new_ttl, now FROM seen
-	WHERE floor < $6 AND (current_setting('synchronous_commit') = 'remote_apply' OR set_config('synchronous_commit', NULL, true) IS NOT NULL) AND CASE
+	WHERE floor < $6 AND CASE WHEN current_setting('synchronous_commit') = 'remote_apply' THEN true WHEN set_config('synchronous_commit', NULL, true) NOT IN ('local', 'off') THEN true ELSE set_config('synchronous_commit', CASE current_setting('synchronous_standby_names') WHEN '' THEN 'on' ELSE 'local' END, true) IS NOT NULL END AND CASE
 		WHEN version IS NULL THEN true
 		WHEN ttl_ns > GREATEST(0, now - written_us) * 1000 THEN false
 		ELSE (SELECT true FROM "public"."locker_leases" WHERE lock_key = seen.key AND version = seen.version FOR UPDATE SKIP LOCKED) END

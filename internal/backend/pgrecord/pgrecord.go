@@ -19,12 +19,11 @@ type Statements struct {
 	Delete string
 }
 
-// New returns the statements for a table, whose name is already qualified and quoted.
-func New(table string) Statements {
-	const (
-		row     = ` WHERE scope = $1 AND lock_key = $2`
-		bounded = `set_config('lock_timeout', '2s', true) <> ''` // lasts until the statement commits
-	)
+// New returns the statements for a table, whose name is already qualified and quoted. The condition durable
+// is always true, and sets the level of a statement's commit. WriteTx leaves that to the caller's transaction.
+func New(table, durable string) Statements {
+	const row = ` WHERE scope = $1 AND lock_key = $2`
+	bounded := `set_config('lock_timeout', '2s', true) <> '' AND ` + durable // both last until the statement commits
 	write := `UPDATE ` + table + ` SET seq = $4, value = COALESCE($5::bytea, '')` + row + ` AND token = $3 AND seq `
 	return Statements{
 		Create: `CREATE TABLE IF NOT EXISTS ` + table + ` (

@@ -30,11 +30,14 @@ var ignored = strings.Fields(`
 	ApplicationName prepareThreshold reWriteBatchedInserts stringtype loginTimeout`)
 
 // Config parses the backend's own parameters, leaves the rest of the URL to pgx, and applies cfg.Dial.
-func Config(cfg locker.Config, own urlparam.Set) (*pgx.ConnConfig, error) {
+func Config(cfg locker.Config, own urlparam.Set, namespace Namespace) (*pgx.ConnConfig, error) {
 	params := urlparam.Set{"gssencmode": checkGSSEncMode}
 	maps.Copy(params, own)
 	rest, err := params.Take(cfg.URL.Query())
 	if err != nil {
+		return nil, err
+	}
+	if err := namespace.check(cfg.URL.Query()); err != nil {
 		return nil, err
 	}
 	connString, err := connString(cfg.URL, rest)

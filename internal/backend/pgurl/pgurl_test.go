@@ -37,7 +37,7 @@ func TestKeywordDSNMatchesPgx(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		got, want := describe(pgurl.Config(locker.Config{URL: u}, nil)), describe(pgx.ParseConfig(dsn))
+		got, want := describe(pgurl.Config(locker.Config{URL: u}, nil, pgurl.Namespace{})), describe(pgx.ParseConfig(dsn))
 		if got != want {
 			t.Errorf("%s:\n got %swant %s", dsn, got, want)
 		}

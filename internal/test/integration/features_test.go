@@ -27,7 +27,7 @@ func TestTableOfFeatures(t *testing.T) {
 
 	for _, tc := range []struct{ row, url string }{
 		{"SQL table", table},
-		{"SQL table without durable commits", table + "&synchronous_commit=off"},
+		{"SQL table", table + "&synchronous_commit=off"},
 		{"Advisory locks without the sequence", postgres + "&ddl=false"}, // before the next one creates it
 		{"Advisory locks", postgres},
 		{"Redis, Sentinel, Cluster", servertest.Redis(t, servertest.RedisOptions{Private: true}).URL},

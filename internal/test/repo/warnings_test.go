@@ -44,7 +44,6 @@ var indirectWarnings = map[string][]textSource{
 	"redisbackend/core.go: absent.Message":                          {{"redisbackend/internal/review/report.go", "Absent"}},
 	"redisbackend/core.go: risk.Message":                            {{"redisbackend/internal/review/report.go", "eviction"}},
 	"redisbackend/internal/redlock/election.go: quarantine.Error()": {{"redisbackend/internal/redlock/election.go", "verdict"}},
-	"sqlbackend/durability.go: lowDefaultWarning":                   {{"sqlbackend/durability.go", "lowDefaultWarning"}},
 
 	`internal/command/status.go: strings.TrimPrefix(s.Err.Error(), "job: ")`: {{"job/job.go", "ErrFuture"}},
 }

@@ -7,6 +7,7 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
+	"github.com/locker/locker/internal/backend/pgcommit"
 	"github.com/locker/locker/internal/backend/pgrecord"
 )
 
@@ -27,7 +28,7 @@ func RecordsBeside(sequence, prefix string) Records {
 }
 
 // templates has the table as $0, so that bind never scans the table's name for parameters.
-var templates = pgrecord.New("$0")
+var templates = pgrecord.New("$0", pgcommit.Durable)
 
 // recordSettings bounds the wait for locks, and makes a value's text `\x` and hexadecimal digits.
 const recordSettings = "SET LOCAL lock_timeout = 2000; SET LOCAL bytea_output = hex; "

@@ -155,15 +155,12 @@ func (s Statements) Find() string {
 }
 
 // Terminate is like Find, but also ends the session, whose process is pid.
-func (s Statements) Terminate(pid int64) string { return terminate(pid, 1, int64(s)) }
-
-// terminate ends process pid if it holds an advisory lock, and then returns a row.
 //
-// The argument must be a literal. Only then does Pgpool-II know that the process was terminated on
-// purpose. Otherwise it concludes that the server is shutting down, and fails over.
-func terminate(pid int64, objsubid int, id int64) string {
+// The argument of pg_terminate_backend must be a literal, also in [TerminateHolder]. Only then does Pgpool-II know
+// that the process was terminated on purpose. Otherwise it concludes that the server is shutting down, and fails over.
+func (s Statements) Terminate(pid int64) string {
 	return fmt.Sprintf("SELECT pg_terminate_backend(%d) FROM pg_locks WHERE locktype = 'advisory' "+
-		"AND pid = %[1]d AND objsubid = %d AND %s = %d", pid, objsubid, lockID, id)
+		"AND pid = %[1]d AND objsubid = 1 AND %s = %d", pid, lockID, int64(s))
 }
 
 // CancelWait interrupts process pid if it is a waiter.

@@ -87,10 +87,19 @@ func (t *Source) Lookup(ctx context.Context, s *session.Session) (oid int64, err
 	return oid, nil
 }
 
-// create grants the sequence to all roles in the same transaction. Once it exists, every client
-// of the database must use it, including the ones that are running on transaction IDs.
+// create lets other roles only read the sequence, because one that can set it can reorder tokens. Once it
+// exists, every client of the database must use it. So the roles whose clients are running on transaction
+// IDs get it too, and any other gets an error with its GRANT.
 func (t *Source) create(ctx context.Context, s *session.Session) error {
-	err := s.Send(t.Sequence.Create() + "; " + t.Sequence.Grant("PUBLIC")).Wait(ctx)
+	var running string
+	if err := s.Send(query.OtherRoles).Scan(ctx, &running); err != nil && !pgschema.Denied(err) {
+		return err
+	}
+	statements := t.Sequence.Create() + "; " + t.Sequence.LetAllRead()
+	if running != "" {
+		statements += "; " + t.Sequence.Grant(running)
+	}
+	err := s.Send(statements).Wait(ctx)
 	if pgschema.Missing(err) {
 		return fmt.Errorf("%w; have an administrator run %s", err, pgschema.Create(string(t.Sequence), "<role>"))
 	}

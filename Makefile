@@ -190,7 +190,7 @@ test-containers: ## run the tests in containers, on the images that LOCKER_TEST_
 UNPACKED_MYSQLD := $(if $(LOCKER_TEST_MYSQLD),,bin/mysql/mysqld)
 MYSQLD := $(or $(LOCKER_TEST_MYSQLD),$(CURDIR)/$(UNPACKED_MYSQLD))
 # These have a subtest for each server.
-ON_EACH_SERVER := SharedStatements|MySQLSettings|FirstInserts|CreateFloor|RenewalNeeds|LockedRow|Overdue|HeldLocks
+ON_EACH_SERVER := SharedStatements|MySQLSettings|FirstInserts|CreateFloor|RenewalNeeds|LockedRow|Overdue|HeldLocks|MySQLTLS
 MYSQL_TESTS := ^Test(MySQL|ConformanceInGroupsOnMySQL)$$|^Test($(ON_EACH_SERVER))/^MySQL$$
 
 test-mysql: $(UNPACKED_MYSQLD) ## run the suite and the tests of the SQL statements on MySQL 9.7 (Linux)

@@ -12,7 +12,6 @@ import (
 
 // ignored lists the parameters of other clients that do not affect locks. One that can select a server,
 // a database or a level of security must not be here. That includes flags, option files and init_command.
-// The exception is allowPublicKeyRetrieval: the driver fetches the server's key even if that is false.
 var ignored = slices.Concat(
 	// Session settings.
 	strings.Fields(`loc time_zone sql_mode autocommit transaction_isolation tx_isolation wait_timeout`),
@@ -20,7 +19,7 @@ var ignored = slices.Concat(
 	strings.Fields(`
 		serverTimezone connectionTimeZone useLegacyDatetimeCode zeroDateTimeBehavior tinyInt1isBit
 		useUnicode characterEncoding characterSetResults connectionCollation
-		allowPublicKeyRetrieval allowMultiQueries autoReconnect createDatabaseIfNotExist
+		allowMultiQueries autoReconnect createDatabaseIfNotExist
 		rewriteBatchedStatements cachePrepStmts prepStmtCacheSize prepStmtCacheSqlLimit useServerPrepStmts`),
 	// Prisma, and the drivers of SQLAlchemy and Rails.
 	strings.Fields(`
@@ -101,7 +100,7 @@ func translate(query url.Values) (url.Values, error) {
 		}
 		if impliesMode(own) { // just removing it could turn TLS off
 			return nil, fmt.Errorf("URL parameter %s has an unsupported value: replace the parameter with ssl-mode, "+
-				"which is DISABLED by default", urlparam.Quote(query, name))
+				"which is PREFERRED by default", urlparam.Quote(query, name))
 		}
 		if translated.Has(own) && !slices.Equal(translated[own], values) {
 			return nil, fmt.Errorf("URL parameters %s and %s both set %s: keep only one", origins[own], name, own)

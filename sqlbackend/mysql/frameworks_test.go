@@ -19,13 +19,14 @@ func dsnFor(query string) (string, error) {
 
 func TestFrameworkParameters(t *testing.T) {
 	const plain = "tcp(h:3306)/db"
+	const preferred = plain + "?tls=preferred"
 	for _, tt := range []struct{ query, want string }{
-		{"connect_timeout=30", plain + "?timeout=30s"},
-		{"connection_timeout=2.5", plain + "?timeout=2.5s"},
-		{"connect_timeout=30&timeout=1s", plain + "?timeout=1s"},
-		{"connect_timeout=0&max_connection_lifetime=60", plain},
-		{"read_timeout=1&write_timeout=1&strict=false&secure_auth=true", plain},
-		{"binary_prefix=true&use_unicode=0&multipleStatements=true", plain},
+		{"connect_timeout=30", plain + "?timeout=30s&tls=preferred"},
+		{"connection_timeout=2.5", plain + "?timeout=2.5s&tls=preferred"},
+		{"connect_timeout=30&timeout=1s", plain + "?timeout=1s&tls=preferred"},
+		{"connect_timeout=0&max_connection_lifetime=60", preferred},
+		{"read_timeout=1&write_timeout=1&strict=false&secure_auth=true", preferred},
+		{"binary_prefix=true&use_unicode=0&multipleStatements=true", preferred},
 		{"unix_socket=/s&username=app", "app@unix(/s)/db"},
 		{"socketPath=/s&socket=/s", "unix(/s)/db"},
 		{"socket=(/s)", "unix(/s)/db"},

@@ -6,6 +6,9 @@ import (
 	"crypto/tls"
 	"crypto/x509"
 	"errors"
+	"fmt"
+	"io"
+	"net"
 	"strings"
 
 	driver "github.com/go-sql-driver/mysql"
@@ -28,12 +31,15 @@ var mariaDBModes = map[string]string{
 type tlsParams struct {
 	files urlparam.TLS
 	mode  string // a key of sslModes
+
+	forbidsKeyRetrieval bool // allowPublicKeyRetrieval=false
 }
 
 func (p *tlsParams) addTo(params urlparam.Set) {
 	p.files.AddTo(params)
 	params["ssl-mode"] = p.setMode
 	params["sslMode"] = p.setMode
+	params["allowPublicKeyRetrieval"] = p.setKeyRetrieval
 	// JDBC drivers disagree about how much "true" verifies.
 	errAmbiguous := errors.New("is ambiguous: replace it with ssl-mode=REQUIRED, or with " +
 		"ssl-mode=VERIFY_IDENTITY to verify the server")
@@ -66,6 +72,51 @@ func (p *tlsParams) setMode(value string) error {
 	return nil
 }
 
+func (p *tlsParams) setKeyRetrieval(value string) error {
+	switch strings.ToLower(value) {
+	case "true", "yes", "1":
+	case "false", "no", "0":
+		p.forbidsKeyRetrieval = true
+	default:
+		return errors.New("must be true or false")
+	}
+	return nil
+}
+
+var errKeyRetrieval = errors.New("allowPublicKeyRetrieval=false needs TLS, or the driver would still fetch the server's key: " +
+	"make ssl-mode=REQUIRED the URL's only TLS parameter, or ssl-mode=VERIFY_CA&ca=<file> to verify the server too; " +
+	"if the server has no TLS, remove allowPublicKeyRetrieval, and trust the network with the password")
+
+// mayFetchKey reports whether a login could ask for the server's RSA key over the network. Someone who
+// replied with another key could then read the password.
+func mayFetchKey(config *driver.Config) bool {
+	mayBePlain := config.TLSConfig == sslModes["DISABLED"] || prefersTLS(config)
+	hasKey := config.ServerPubKey != ""
+	return config.Net == "tcp" && mayBePlain && !hasKey
+}
+
+// prefersTLS reports whether a connection uses TLS only if the server offers it.
+func prefersTLS(config *driver.Config) bool {
+	if config.TLS != nil { // apply has loaded files
+		return false
+	}
+	return config.TLSConfig == sslModes["PREFERRED"] || config.AllowFallbackToPlaintext
+}
+
+// explainHandshake adds the remedy to an error of Connect, if it comes from the TLS handshake.
+func explainHandshake(err error) error {
+	// Most errors of package tls have no type. Only in the handshake does the driver pass on a failed
+	// read, which it otherwise reports as ErrInvalidConn.
+	op, isNet := errors.AsType[*net.OpError](err)
+	refused := isNet && op.Op == "remote error" || strings.HasPrefix(err.Error(), "tls: ")
+	cutOff := isNet && op.Op == "read" || errors.Is(err, io.EOF) || errors.Is(err, io.ErrUnexpectedEOF)
+	if !refused && !cutOff {
+		return err
+	}
+	return fmt.Errorf("the server offers TLS, but the handshake failed: %w; if that persists, update the server's TLS, "+
+		"or make ssl-mode=DISABLED the URL's only TLS parameter to connect without encryption", err)
+}
+
 func (p *tlsParams) apply(config *driver.Config) error {
 	if p.mode != "" {
 		if config.TLSConfig != "" {
@@ -78,6 +129,12 @@ func (p *tlsParams) apply(config *driver.Config) error {
 		return errors.New("ssl-mode=VERIFY_CA needs the URL parameter ca")
 	}
 	if p.files == (urlparam.TLS{}) {
+		if config.TLSConfig == "" && config.Net == "tcp" { // MySQL's clients do not encrypt a socket either
+			config.TLSConfig = sslModes["PREFERRED"]
+		}
+		if p.forbidsKeyRetrieval && mayFetchKey(config) {
+			return errKeyRetrieval
+		}
 		return nil
 	}
 	current, err := p.files.Reloader()

@@ -12,8 +12,12 @@
 //
 // # TLS
 //
-// The parameter ssl-mode takes MySQL's values, and is DISABLED by default. Only VERIFY_CA, which
-// needs ca, and VERIFY_IDENTITY verify the server.
+// The parameter ssl-mode takes MySQL's values, and is PREFERRED by default: a connection uses TLS if
+// the server offers it. On a socket the default is DISABLED. Only VERIFY_CA, which needs ca, and
+// VERIFY_IDENTITY verify the server.
+//
+// A login without TLS may fetch the server's RSA key. So allowPublicKeyRetrieval=false is an error
+// unless the URL requires TLS, or has a socket or the driver's serverPubKey.
 //
 // The parameters ca, cert, key, server_name and skip_verify turn TLS on. With ca or cert, the
 // server's certificate is verified in any mode unless you set skip_verify. That can be stricter than
@@ -91,7 +95,12 @@ func open(ctx context.Context, cfg locker.Config) (locker.Locker, error) {
 	if err != nil {
 		return nil, err
 	}
-	l, err := settings.Open(ctx, boundedConnector{connector, cmp.Or(config.Timeout, opener.ConnectTimeout)}, sqlbackend.MySQL)
+	bounded := boundedConnector{
+		Connector:  connector,
+		timeout:    cmp.Or(config.Timeout, opener.ConnectTimeout),
+		prefersTLS: prefersTLS(config),
+	}
+	l, err := settings.Open(ctx, bounded, sqlbackend.MySQL)
 	if err != nil {
 		return nil, err
 	}
@@ -111,13 +120,18 @@ func selectsTCP(host string) bool {
 // boundedConnector limits the handshake too. The driver's own timeout covers only the dial.
 type boundedConnector struct {
 	sqldriver.Connector
-	timeout time.Duration
+	timeout    time.Duration
+	prefersTLS bool // the URL does not require it, so an error may advise turning it off
 }
 
 func (c boundedConnector) Connect(ctx context.Context) (sqldriver.Conn, error) {
 	ctx, cancel := context.WithTimeout(ctx, c.timeout)
 	defer cancel()
-	return c.Connector.Connect(ctx)
+	conn, err := c.Connector.Connect(ctx)
+	if err != nil && c.prefersTLS {
+		return nil, explainHandshake(err)
+	}
+	return conn, err
 }
 
 // loginRefusals are the error numbers with which a running server turns a client away.

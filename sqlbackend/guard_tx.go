@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"database/sql"
+	"database/sql/driver"
 	"errors"
 	"sync"
 
@@ -35,8 +36,7 @@ type TxBeginner interface {
 // database must use different keys.
 //
 // If the context ends before the commit, a call on a [*sql.Conn] waits for the rollback. The Conn may
-// then be closed, as after an interrupted statement. With bun's PostgreSQL driver, its session then returns
-// to the pool with its settings. There, set a tenant or a role with SET LOCAL inside fn, and not on the Conn.
+// then be closed, as after an interrupted statement. Its session then ends, and does not return to the pool.
 //
 // On a frozen database, no context ends a call of lib/pq, and MySQL's driver needs a readTimeout to end a
 // commit or a rollback.
@@ -86,7 +86,15 @@ func GuardedTxAll(ctx context.Context, db TxBeginner, dialect Dialect, locks map
 type singleConn interface {
 	TxBeginner
 	Raw(func(driverConn any) error) error
-	Close() error
+}
+
+// discard closes a Conn on which package sql is rolling back, and waits for that rollback. Close would
+// return the session to the pool, with settings that the caller can no longer reset.
+func discard(conn singleConn) {
+	// Package sql may close the Conn too, after its rollback. If that happens just as Raw begins, Raw
+	// dereferences a nil pointer (see sql.Conn.grabConn). The session is then already discarded.
+	defer func() { _ = recover() }()
+	_ = conn.Raw(func(any) error { return driver.ErrBadConn })
 }
 
 // begin begins a transaction that is rolled back when ctx ends. The caller must call end, which rolls
@@ -103,7 +111,7 @@ func begin(ctx context.Context, db TxBeginner, dialect Dialect) (tx *sql.Tx, end
 	return tx, func(committed bool) {
 		inBackground := !committed && errors.Is(tx.Rollback(), sql.ErrTxDone) && ctx.Err() != nil
 		if single && inBackground {
-			_ = conn.Close() // PostgreSQL's drivers nearly always give it up in that rollback
+			discard(conn)
 		}
 	}, err
 }
@@ -115,7 +123,7 @@ func beginOnMySQLConn(ctx context.Context, conn singleConn) (tx *sql.Tx, end fun
 	stopAbort := context.AfterFunc(ctx, abort)
 	tx, err = conn.BeginTx(beginning, nil)
 	if aborted := !stopAbort(); aborted && err == nil { // package sql is rolling back after all
-		_ = conn.Close()
+		discard(conn)
 		return nil, nil, ctx.Err()
 	}
 	if err != nil {

@@ -50,6 +50,7 @@ func TestDrivers(t *testing.T) {
 			t.Run("many keys", w.manyKeys)
 			t.Run("job", w.job)
 			t.Run("guards", w.guards)
+			t.Run("canceled guard on a Conn", w.canceledGuardOnConn)
 			t.Run("transaction lock", w.transactionLock)
 			t.Run("table without its key", w.tableWithoutKey)
 			t.Run("restart under a waiter", w.restart)

@@ -120,6 +120,40 @@ func (w workout) guards(t *testing.T) {
 	}
 }
 
+// canceledGuardOnConn sets a tenant on a Conn, and resets it after a GuardedTx that was canceled.
+func (w workout) canceledGuardOnConn(t *testing.T) {
+	must(t, w.begin(t, sqlbackend.PostgresGuardTable).Commit())
+	lock, err := w.first.Acquire(t.Context(), "tenant")
+	must(t, err)
+	for round := range 30 {
+		conn, err := w.db.Conn(t.Context())
+		must(t, err)
+		var session int
+		must(t, conn.QueryRowContext(t.Context(), "SELECT pg_backend_pid()").Scan(&session))
+		_, err = conn.ExecContext(t.Context(), "SET application_name = 'tenant'")
+		must(t, err)
+
+		ctx, cancel := context.WithCancel(t.Context())
+		err = sqlbackend.GuardedTx(ctx, conn, sqlbackend.Postgres, lock, func(ctx context.Context, _ *sql.Tx) error {
+			cancel()
+			time.Sleep(time.Duration(round) * 50 * time.Microsecond) // meets each stage of package sql's rollback
+			return ctx.Err()
+		})
+		cancel()
+		wantText(t, err, "context canceled")
+		_, _ = conn.ExecContext(t.Context(), "RESET application_name") // fails if the Conn is closed
+		_ = conn.Close()
+
+		servertest.Eventually(t, "the session has ended or lost its tenant", func() bool {
+			const query = "SELECT count(*) FROM pg_stat_activity WHERE pid = $1 AND application_name = 'tenant'"
+			var kept int
+			return w.db.QueryRowContext(t.Context(), query, session).Scan(&kept) == nil && kept == 0
+		})
+	}
+	_, err = w.db.ExecContext(t.Context(), "DROP TABLE locker_guards")
+	must(t, err)
+}
+
 func (w workout) transactionLock(t *testing.T) {
 	must(t, pgbackend.LockSQLTx(t.Context(), w.begin(t), "k"))
 	wantHeld(t, pgbackend.LockSQLTx(t.Context(), w.begin(t, "SET LOCAL lock_timeout = 10"), "k"))

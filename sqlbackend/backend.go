@@ -181,6 +181,7 @@ func (s *store) setUp(ctx context.Context) (settings, error) {
 	s.sql.access = server.rowAccess()
 	s.sql.putAccess = server.putAccess()
 	s.sql.joinHint = server.joinHint()
+	s.sql.catchUp = server.catchUp(s.ownsDB)
 	s.sql = s.sql.expanded()
 	s.setUpGroups()
 	s.durability.atOpen = server.commitLevel()

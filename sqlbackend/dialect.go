@@ -113,6 +113,7 @@ type statements struct {
 	access       rowAccess // of renewals and the clean-up
 	putAccess    rowAccess
 	joinHint     string
+	catchUp      catchUp
 	schema, name string // of the table; the schema may be empty
 	table        string // both, quoted
 
@@ -164,7 +165,7 @@ func (s statements) qualify(name string) string {
 // expanded returns a copy of s in which the templates have become statements.
 func (s statements) expanded() statements {
 	s.table = s.qualify(s.name)
-	s.create = s.expand(s.create)
+	s.create = strings.ReplaceAll(s.create, "{table}", s.table) // users see it, so it must stay plain
 	s.insert = s.expand(s.insert)
 	s.raiseFloor = s.expand(s.raiseFloor)
 
@@ -224,7 +225,7 @@ func (s *statements) expand(template string) string {
 		"{mayWrite}", s.mayWrite,
 	).Replace(template)
 	if !s.postgres {
-		return text
+		return s.catchUp.apply(text)
 	}
 	parts := strings.Split(text, "?")
 	for i := 1; i < len(parts); i++ {

@@ -60,6 +60,9 @@ func (s *statements) recordStatements() recordSQL {
 	}
 	r.Read = "SELECT COALESCE(token, 0), COALESCE(seq, 0), value, " + s.state +
 		" FROM (SELECT 1 AS one) always LEFT JOIN (" + r.Read + ") found ON true LIMIT 1"
+	for _, statement := range []*string{&r.Claim, &r.Write, &r.Delete, &r.Read} {
+		*statement = s.catchUp.apply(*statement)
+	}
 	return r
 }
 

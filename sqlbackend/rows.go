@@ -82,11 +82,14 @@ func unlockedMySQLRows(rows string, extra ...string) string {
 		STRAIGHT_JOIN {table} {byKey} ON lock_key = unlocked`
 }
 
+// setStatement starts the variables that MariaDB sets for one statement. MySQL sees a comment.
+const setStatement = `/*M! SET STATEMENT `
+
 // allowJoin is needed because MariaDB's sql_safe_updates rejects a scan of the derived table.
-const allowJoin = `/*M! SET STATEMENT sql_safe_updates = 0 FOR */ `
+const allowJoin = setStatement + `sql_safe_updates = 0 FOR */ `
 
 // noWait makes MariaDB fail a statement instead of waiting for a row. MySQL has no such setting.
-const noWait = `/*M! SET STATEMENT innodb_lock_wait_timeout = 0 FOR */ `
+const noWait = setStatement + `innodb_lock_wait_timeout = 0 FOR */ `
 
 // metLockedRow reports whether a statement from update has failed where another server would skip a row.
 // A wait for the whole table ends with the same error, and has written nothing either.

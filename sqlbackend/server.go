@@ -108,6 +108,9 @@ func mysqlTrust(server settings, owned bool) trust {
 	var t trust
 	const primary = "CONCAT(@@read_only) IN ('0', 'OFF')" // privileged accounts can write in spite of it
 	fit := "@@autocommit = 1"
+	if server.catchUp(owned) == catchUpInSession {
+		t.before = append(t.before, "SET "+syncWait)
+	}
 	if !owned {
 		for _, name := range []string{"sql_log_bin", "wsrep_on"} {
 			if server.is(name, "on") {

@@ -39,7 +39,7 @@ CI runs the suite on Redis 7.0, etcd 3.7, PostgreSQL 15 and MySQL 9.7, and on th
 The drivers support PostgreSQL 15 to 19 (pgx 5.14), and MySQL from 8.0 and MariaDB from 10.11 (go-sql-driver/mysql 1.11).
 
 No hosted service has been tested, and neither have Dragonfly, TiDB, CockroachDB or network file systems.
-Galera is not in the matrix, and [needs care](internals/sql.md#galera-and-group-replication).
+[Galera](internals/sql.md#galera-and-group-replication) is not in the matrix. One test runs on two nodes of MariaDB 10.11.
 `
 
 // topology is an arrangement of servers, and the tests that cover it.

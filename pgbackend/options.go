@@ -54,8 +54,8 @@ type Options struct {
 // Listen selects the sessions that run LISTEN to hear requests from [Backend.Break].
 //
 // A session that listens gives up just the lock that Break names. One that does not is terminated,
-// or Break fails if it has other locks. But every NOTIFY in the database wakes every session that listens, so dozens
-// of them slow down an application that uses NOTIFY.
+// or Break fails if it has other locks. But every NOTIFY in the database wakes every session that
+// listens, so dozens of them slow down an application that uses NOTIFY.
 //
 // Choose ListenNever if the application sends many notifications. Choose ListenAlways if even a lock
 // that has just been granted must get the request.

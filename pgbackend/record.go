@@ -127,7 +127,7 @@ func (b *Backend) callRecord(ctx context.Context, op string, rec locker.Record, 
 
 func (b *Backend) createRecords(ctx context.Context) error {
 	if pgpublication.WouldCover(b.records.Table, func(query string) bool { return b.says(ctx, query) }) {
-		return pgpublication.Refuse(b.adviseRecords(errors.New("it would be published")))
+		return pgpublication.Refuse(b.adviseRecords(errors.New("a subscriber may lack it")))
 	}
 	if b.opts.WithoutDDL {
 		return b.adviseRecords(errors.New("ddl is false"))

@@ -2,6 +2,7 @@ package pgbackend
 
 import (
 	"context"
+	"errors"
 	"fmt"
 
 	"github.com/locker/locker"
@@ -9,6 +10,7 @@ import (
 	"github.com/locker/locker/internal/backend/pgpublication"
 	"github.com/locker/locker/internal/backend/pgschema"
 	"github.com/locker/locker/pgbackend/internal/query"
+	"github.com/locker/locker/pgbackend/internal/token"
 )
 
 // Review implements [locker.Reviewer].
@@ -31,9 +33,9 @@ func (b *Backend) review(ctx context.Context) ([]locker.Finding, error) {
 			report(int(free))
 		}
 	}
-	sequence, err := b.tokens.Lookup(ctx, control)
-	if err != nil {
-		return nil, err
+	sequence, readOnly := b.tokens.Lookup(ctx, control)
+	if readOnly != nil && !errors.Is(readOnly, token.ErrReadOnly) {
+		return nil, readOnly
 	}
 	var canWait, durable bool
 	var standbys, guards int64
@@ -49,11 +51,15 @@ func (b *Backend) review(ctx context.Context) ([]locker.Finding, error) {
 	}
 	limit := fmt.Sprintf("each client may hold %d locks, which take %d of the lock table's %d entries",
 		b.opts.MaxLocks, entriesPerLock*b.opts.MaxLocks, control.LockTable)
+	permissions := finding("permissions", canWait, "the role can take locks and wait for them",
+		"the role cannot wait for locks: grant it USAGE ON LANGUAGE plpgsql")
+	if readOnly != nil {
+		permissions = finding("permissions", false, "", readOnly.Error())
+	}
 	findings := []locker.Finding{
 		finding("tokens", sequence != 0, "tokens come from the sequence "+b.opts.Sequence, b.noSequenceWarning()),
 		{Topic: "pooler", Message: pooler},
-		finding("permissions", canWait, "the role can take locks and wait for them",
-			"the role cannot wait for locks: grant it USAGE ON LANGUAGE plpgsql"),
+		permissions,
 		finding("capacity", b.opts.MaxLocks <= defaultMaxLocks(control), limit,
 			limit+": lower max_locks or raise max_locks_per_transaction, which needs a restart"),
 		finding("guard", guards < 2, "the database has at most one guard table",
@@ -68,7 +74,7 @@ func (b *Backend) review(ctx context.Context) ([]locker.Finding, error) {
 		findings = append(findings, slowLogFinding(slowMillis, role))
 	}
 	if sequence != 0 && b.says(ctx, query.IsOpenToAll(sequence)) {
-		findings = append(findings, b.openSequenceFinding(role))
+		findings = append(findings, b.openSequenceFinding())
 	}
 	if b.says(ctx, pgpublication.Covers(b.records.Table)) {
 		findings = append(findings, pgpublication.Finding(b.records.Definition(), GuardTable))
@@ -76,11 +82,11 @@ func (b *Backend) review(ctx context.Context) ([]locker.Finding, error) {
 	return findings, nil
 }
 
-func (b *Backend) openSequenceFinding(role string) locker.Finding {
+func (b *Backend) openSequenceFinding() locker.Finding {
 	sequence := b.tokens.Sequence
 	return locker.Finding{Topic: "sequence", Severity: locker.SeverityWarning, Message: fmt.Sprintf(
-		"every role can change the token sequence, and so make tokens go backwards: have its owner run, "+
-			"with a GRANT for each role that takes locks: %s; %s", sequence.Grant(role), sequence.RevokeFromAll())}
+		"every role can change the token sequence, and so make tokens go backwards: have its owner run: %s; %s",
+		sequence.Grant("<each role that takes locks>"), sequence.RevokeFromAll())}
 }
 
 func slowLogFinding(millis int64, role string) locker.Finding {

@@ -8,6 +8,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/locker/locker/internal/backend"
 	"github.com/locker/locker/internal/backend/pgcommit"
 	"github.com/locker/locker/sqlbackend/internal/pool"
 )
@@ -75,8 +76,8 @@ func (d *durability) observe(ctx context.Context, level string) {
 	}
 	news := d.noteDrop(level)
 	if news {
-		d.logger.WarnContext(ctx, "durability has dropped: the server's synchronous_commit was lowered, so a failover can free locks",
-			"backend", string(Postgres), "was", d.atOpen, "now", level)
+		d.logger.WarnContext(ctx, "durability has dropped: synchronous_commit was lowered, so a failover can free locks",
+			"backend", string(Postgres), "was", d.atOpen, "now", level, backend.RiskKey, "two holders")
 	}
 }
 

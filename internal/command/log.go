@@ -15,8 +15,8 @@ import (
 func silenceClientLibraries() { logging.Disable() }
 
 // warningHandler is a [slog.Handler] that prints the library's warnings like the command's own.
-// Those that name a key report a failure of this run, and one about a publication reports harm that
-// this run has done. The others describe the server, and are advice unless they name a risk.
+// Those that name a key report a failure of this run.
+// The others describe the server, and are advice unless they name a risk.
 type warningHandler struct {
 	attrs []slog.Attr
 }

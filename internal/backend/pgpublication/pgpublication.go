@@ -36,7 +36,7 @@ func WouldCover(table string, says func(query string) bool) bool {
 // Refuse says why a table was not created. The error advice has the statements for an administrator.
 func Refuse(advice error) error {
 	return fmt.Errorf("a publication would include the new table, which stops each PostgreSQL subscriber that lacks it, "+
-		"so run the CREATE statements on the subscribers first: %w", advice)
+		"so run the CREATE statements on the subscribers first, and then here: %w", advice)
 }
 
 // Finding describes a publication that covers the tables of the given statements.

@@ -2,8 +2,10 @@ package pgurl
 
 import (
 	"fmt"
+	"maps"
 	"net/url"
 	"regexp"
+	"slices"
 	"strings"
 )
 
@@ -14,8 +16,8 @@ type Namespace struct {
 	Suffix  string // turns the name of a schema into a value of its own
 }
 
-// schemaParams choose the application's schema, in pgx or in another driver.
-var schemaParams = []string{"schema", "currentSchema", "search_path", "schema_search_path", "options"}
+// schemaParams choose the application's schema, in pgx or in another driver. The server ignores their case.
+var schemaParams = []string{"schema", "currentschema", "search_path", "schema_search_path", "options"}
 
 // searchPathOption finds the value in "-c search_path=…" and "--search-path=…". A backslash escapes a space.
 var searchPathOption = regexp.MustCompile(`(?i)search[_-]path=((?:\\.|\S)*)`)
@@ -28,7 +30,10 @@ func (n Namespace) check(query url.Values) error {
 	if query.Get(n.Param) != "" {
 		return nil
 	}
-	for _, param := range schemaParams {
+	for _, param := range slices.Sorted(maps.Keys(query)) {
+		if !slices.Contains(schemaParams, strings.ToLower(param)) {
+			continue
+		}
 		for _, path := range query[param] {
 			if param == "options" {
 				path = searchPathIn(path)
@@ -37,7 +42,7 @@ func (n Namespace) check(query url.Values) error {
 			if schema == "public" {
 				continue
 			}
-			if !plainName.MatchString(schema) {
+			if !plainName.MatchString(schema) { // whether its case counts depends on the driver
 				schema = "NAME"
 			}
 			return fmt.Errorf(`the schema in URL parameter %s does not separate locks: add "%s=%s" to keep the locks and job records `+
@@ -58,8 +63,10 @@ func searchPathIn(options string) (path string) {
 // firstSchema returns the first schema of a search path that an application has chosen, or "public".
 func firstSchema(path string) string {
 	for item := range strings.SplitSeq(path, ",") {
-		switch schema := strings.ToLower(strings.Trim(item, `"' `)); schema {
+		switch schema := strings.Trim(item, `"' `); strings.ToLower(schema) {
 		case "", "$user", "pg_catalog", "pg_temp":
+		case "public":
+			return "public"
 		default:
 			return schema
 		}

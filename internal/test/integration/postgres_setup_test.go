@@ -26,7 +26,7 @@ func runJob(ctx context.Context, rawURL string) (ran bool, _ error) {
 }
 
 // advisedStatements finds the SQL at the end of an error.
-var advisedStatements = regexp.MustCompile(`(?:run|locks):? ((?:CREATE|GRANT) [A-Z]{4}.*)$`)
+var advisedStatements = regexp.MustCompile(`run:? ((?:CREATE|GRANT) [A-Z]{4}.*)$`)
 
 // follow runs the statements of an error or a finding, for the role "app".
 func (p postgres) follow(advice string) {
@@ -35,7 +35,7 @@ func (p postgres) follow(advice string) {
 	if match == nil {
 		p.t.Fatalf("%q has no statement", advice)
 	}
-	p.exec(strings.NewReplacer("<user>", "app", "<role>", "app").Replace(match[1]))
+	p.exec(strings.NewReplacer("<user>", "app", "<role>", "app", "<each role that takes locks>", "postgres").Replace(match[1]))
 }
 
 func TestPublishedTablesAreNotCreated(t *testing.T) {
@@ -88,7 +88,7 @@ func TestSchemaInURLNeedsANamespace(t *testing.T) {
 		servertest.Must(t, err)
 		var advice []string
 		for _, param := range []string{
-			"schema=staging", "currentSchema=staging", "search_path=$user,%20staging,public", "schema_search_path=%22staging%22",
+			"schema=staging", "currentSchema=staging", "SEARCH_PATH=staging", "search_path=$user,%20staging,public", "schema_search_path=%22staging%22",
 			"options=-csearch_path%3Dstaging", "options=-c%20work_mem%3D8MB%20--search-path%3Dpg_catalog,%5C%20staging",
 		} {
 			_, err := runJob(t.Context(), rawURL+"&"+param)
@@ -121,6 +121,7 @@ func TestOnlyGrantedRolesChangeTheSequence(t *testing.T) {
 	if err == nil {
 		t.Fatal("a role without a grant has got a token")
 	}
+	servertest.WantFinding(t, second.(locker.Reviewer), "permissions", locker.SeverityWarning, "GRANT")
 	p.follow(err.Error())
 	request.ID = "next"
 	servertest.Acquire(t, second, request)

@@ -74,10 +74,10 @@ func (t *Source) Lookup(ctx context.Context, s *session.Session) (oid int64, err
 	case err != nil || oid == 0:
 		return 0, err
 	case reader:
-		return oid, fmt.Errorf("the role can only read the token sequence, so %w: run %s",
+		return oid, fmt.Errorf("the role can only read the token sequence, so %w: have its owner run %s",
 			ErrReadOnly, t.Sequence.Grant(role))
 	case !allowed:
-		return 0, fmt.Errorf("permission denied for the token sequence: run %s", t.Sequence.Grant(role))
+		return 0, fmt.Errorf("permission denied for the token sequence: have its owner run %s", t.Sequence.Grant(role))
 	case !valid:
 		return 0, fmt.Errorf("the token sequence has the wrong increment, cache or maximum: "+
 			"stop its users and run %s", t.Sequence.Repair())

@@ -12,7 +12,7 @@ import (
 func TestProgramsSchemeWins(t *testing.T) {
 	const scheme = "mysql"
 	errProgram := errors.New("the program's backend")
-	program := func(_ context.Context, cfg Config) (Locker, error) { //nolint:unparam // the signature that Register takes
+	program := func(_ context.Context, cfg Config) (Locker, error) {
 		if cfg.URL.Opaque != "locks" {
 			t.Errorf("the program's backend got the URL %v", cfg.URL)
 		}

@@ -25,6 +25,8 @@ type electorate struct {
 	onGrant, onMove, onRead atomic.Pointer[carrier]
 	grants                  atomic.Int32
 	keepalives              sync.Map // the IDs of the leases that have had one
+
+	unheard atomic.Bool // no call of extend has followed the latest election
 }
 
 // A carrier decides what becomes of a request.
@@ -69,6 +71,7 @@ func (e *electorate) intercept(
 
 // elect replaces the leader.
 func (e *electorate) elect() {
+	e.unheard.Store(true)
 	e.t.Helper()
 	leases, err := e.admin.Leases(e.t.Context())
 	must(e.t, err)
@@ -83,12 +86,15 @@ func (e *electorate) resumeFormerLeader() {
 	}
 }
 
-// extend renews a lock that must be held. It makes a single attempt.
-func (e *electorate) extend(held locker.Lease) locker.Lease {
+// extend renews a lock that must be held. It makes a single attempt, except for the first renewal after an
+// election, whose news closes the keepalive streams.
+func (e *electorate) extend(held locker.Lease) {
 	e.t.Helper()
-	result := e.b.ExtendBatch(e.t.Context(), []locker.Lease{held})[0]
-	must(e.t, result.Err)
-	return result.Lease
+	if e.unheard.Swap(false) {
+		must(e.t, errOf(e.b.Extend(e.t.Context(), held)))
+		return
+	}
+	must(e.t, e.b.ExtendBatch(e.t.Context(), []locker.Lease{held})[0].Err)
 }
 
 // awaitEnd waits until a lease has been revoked.

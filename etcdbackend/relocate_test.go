@@ -314,7 +314,7 @@ func TestFullDatabaseDelaysRelocations(t *testing.T) {
 	raise, disarm := servertest.EtcdAlarm(e.server)
 	must(t, raise(t.Context()))
 	e.elect()
-	e.extend(held[0]) // the first news of an election closes the streams, and a batch is not repeated
+	e.extend(held[0])
 	before, began := e.grants.Load(), time.Now()
 	for range 50 {
 		renewAll()

@@ -121,8 +121,9 @@ func TestCheckOnServers(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
+		const marker = "locker:{%run}" // of which each server keeps one
 		for _, key := range keys {
-			if left := client.PTTL(t.Context(), key).Val(); left > 2*time.Minute || left == -1 {
+			if left := client.PTTL(t.Context(), key).Val(); key != marker && (left > 2*time.Minute || left == -1) {
 				t.Errorf("%q stays for %v", key, left)
 			}
 		}

@@ -120,7 +120,7 @@ func TestShowAsReadOnlyRole(t *testing.T) {
 	url := strings.Replace(server.URL, "postgres@", "reader@", 1)
 	run(t, "/unused", "show", "--url", url, "k").ends(0, "TOKEN")
 	run(t, "/unused", "show", "--url", url, "other").ends(1, "other is free")
-	run(t, "/unused", "run", "--url", url, "true").ends(exitUsage, "read-only")
+	run(t, "/unused", "run", "--url", url, "true").ends(exitUsage, "can only read")
 }
 
 func TestFormatTable(t *testing.T) {

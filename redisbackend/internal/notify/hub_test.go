@@ -4,11 +4,11 @@ import (
 	"context"
 	"sync/atomic"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/locker/locker"
 	"github.com/locker/locker/internal/backend"
+	"github.com/locker/locker/internal/test/faketime"
 	"github.com/locker/locker/redisbackend/internal/script"
 	"github.com/locker/locker/redisbackend/internal/transport"
 )
@@ -36,7 +36,7 @@ func watch(t *testing.T, ttl time.Duration, checks Checks) (*Hub, *atomic.Bool) 
 }
 
 func TestLongLeaseIsCheckedWithinARecovery(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	faketime.Test(t, func(t *testing.T) {
 		var tookOver, checks atomic.Int64
 		_, lost := watch(t, time.Minute, Checks{
 			RollCall: func(context.Context, []locker.Lease) (script.Time, error) { return script.Time(tookOver.Load()), nil },
@@ -57,7 +57,7 @@ func TestLongLeaseIsCheckedWithinARecovery(t *testing.T) {
 }
 
 func TestCheckOutlastsALoadingServer(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
+	faketime.Test(t, func(t *testing.T) {
 		loaded := time.Now().Add(3 * time.Second)
 		hub, lost := watch(t, time.Second, Checks{IsLost: func(context.Context, locker.Lease) (bool, error) {
 			if time.Now().Before(loaded) {

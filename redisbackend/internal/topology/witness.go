@@ -89,8 +89,8 @@ func (w *witness) verify(ctx context.Context, addr string, res *transport.Result
 		res.Err = ctx.Err()
 		return
 	}
-	res.Err = backend.Unavailable(fmt.Errorf( //nolint:errorlint // neither cause decides about retries
-		"the primary may have been replaced: %v, and %s do not vouch for it: %v", res.Unconfirmed, w.others, err))
+	res.Err = backend.Unavailable(fmt.Errorf("the primary may have been replaced: %s, and %s do not vouch for it: %s",
+		res.Unconfirmed.Error(), w.others, err.Error())) // neither cause decides about retries
 }
 
 var (

@@ -42,8 +42,8 @@ package job
 // Recovery precedes the work:
 //
 //   - The work starts only once the store has confirmed that it is running and not recovered. It stays
-//     unfinished unless it returns nil while the lock is held. Checks: TestWorkNeedsARecordedStart,
-//     TestEachUnfinishedRunIsRecovered.
+//     unfinished unless it returns nil while the lock is held and its context is not canceled. Checks:
+//     TestWorkNeedsARecordedStart, TestEachUnfinishedRunIsRecovered, TestCanceledWorkIsNoSuccess.
 //   - After an unfinished run, the work starts only if Recover succeeds. A failed recovery leaves that
 //     run on record. Checks: TestRecoveryRepeatsUntilItSucceeds.
 //   - No later write stores a checkpoint that was refused or rolled back. A failed Save is undone in

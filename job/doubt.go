@@ -2,12 +2,9 @@ package job
 
 import "time"
 
-// A wrong zone or offset can put two runs of a schedule into one period, so that the second is
+// A wrong offset can put two runs of a schedule into one period, so that the second is
 // skipped. That call cannot tell whether it is a scheduled run or a retry. It only notes its time
 // in the record, and the next run warns if nothing has run in its place.
-
-// hostZone returns the zone in which a scheduler on this host counts days. Tests replace it.
-var hostZone = func() *time.Location { return time.Local }
 
 // nearBoundary is how close to a boundary a call must be to count as scheduled at it. It is less than
 // a minute, so that a job that is retried every minute does not count.
@@ -30,7 +27,7 @@ func (s *state) doubtful(j Job) bool {
 	if !ranInItsPeriod { // the time of a backfill says nothing about the schedule
 		return false
 	}
-	return s.missesLocalPeriod(j) || j.spansPeriod(last.Started, j.At, retryWindow)
+	return j.spansPeriod(last.Started, j.At, retryWindow)
 }
 
 // lostRun returns a warning for a call that is about to run, if the doubtful skip before it has cost
@@ -42,52 +39,11 @@ func (s *state) lostRun(j Job) (w warning, lost bool) {
 		return w, false
 	}
 	succeeded := s.LastSuccess.Started
-	localPeriodEnded := j.inLaterLocalPeriod(j.At, skipped.At)
-	// When the clocks change, the run of a job with several starts a period can move past midnight.
-	onlyMoved := clocksChanged(succeeded, j.At) && j.At.Sub(succeeded) <= j.shortest()*3/2
 	retried := j.At.Sub(skipped.At) < j.shortest()*3/4
-	switch {
-	case s.missesLocalPeriod(skipped) && localPeriodEnded && !onlyMoved:
-		return zoneWarning(skipped, j.At), true
-	case j.spansPeriod(succeeded, skipped.At, nearBoundary) && !retried:
+	if j.spansPeriod(succeeded, skipped.At, nearBoundary) && !retried {
 		return boundaryWarning(skipped, j.periodName(j.At)), true
 	}
 	return w, false
-}
-
-// missesLocalPeriod reports whether skipping a job whose periods are in UTC may leave a period of the
-// host's zone without a run.
-func (s *state) missesLocalPeriod(j Job) bool {
-	succeeded := s.LastSuccess.Started
-	if j.Location != nil || !j.inLaterLocalPeriod(j.At, succeeded) {
-		return false
-	}
-	if clocksChanged(succeeded, j.At) {
-		return true
-	}
-	return j.shortest() >= 24*time.Hour && !s.keepsPace(j)
-}
-
-// inLaterLocalPeriod reports whether t would be in a later period than u, were they in the host's zone.
-func (j Job) inLaterLocalPeriod(t, u time.Time) bool {
-	j.Location = hostZone()
-	return j.start(t).After(j.start(u))
-}
-
-func clocksChanged(from, to time.Time) bool {
-	_, before := from.In(hostZone()).Zone()
-	_, after := to.In(hostZone()).Zone()
-	return before != after
-}
-
-// keepsPace reports whether the job looks like one that is started several times a period: it has
-// succeeded early in this period, and also in the one before. Such a job will run again in time.
-func (s *state) keepsPace(j Job) bool {
-	succeeded := s.LastSuccess.Started
-	begin := j.start(succeeded).Add(j.Offset)
-	early := succeeded.Sub(begin) < j.shortest()/4
-	previous := j.periodName(begin.Add(-time.Nanosecond))
-	return early && s.hasSucceeded(previous)
 }
 
 // spansPeriod reports whether from is at the start of its period, and to within margin of its end.

@@ -24,12 +24,6 @@ func TestRunAfterALostTurnWarns(t *testing.T) {
 		ran, skipped, next string // on the host's clock
 		wantHint           string
 	}{
-		{"01:30 in spring", "Europe/Berlin", daily, "03-29 01:30:00", "03-30 01:30:00", "03-31 01:30:00", "Job.Location"},
-		{"19:30 in spring", "America/New_York", daily, "03-07 19:30:00", "03-08 19:30:00", "03-09 19:30:00", "Job.Location"},
-		{"twice a day in spring", "Europe/Berlin", job.Job{Every: day / 2}, "03-29 01:30:00", "03-29 13:30:00", "03-30 01:30:00", "Job.Location"},
-		{"monthly in spring", "Europe/Berlin", job.Job{Months: 1}, "03-01 01:30:00", "04-01 01:30:00", "05-01 01:30:00", "Job.Location"},
-		{"after a late retry", "America/New_York", daily, "07-02 20:30:00", "07-03 19:30:00", "07-04 19:30:00", "Job.Location"},
-		{"after a run by hand", "Europe/Berlin", daily, "07-02 15:00:00", "07-03 00:30:00", "07-04 00:30:00", "Job.Location"},
 		{"a second early once", "UTC", daily, "07-02 00:00:00", "07-02 23:59:59", "07-04 00:00:00", "Job.Offset"},
 		{"a second early twice", "UTC", daily, "07-02 00:00:00", "07-02 23:59:59", "07-03 23:59:59", "Job.Offset"},
 		{"hourly", "Europe/Berlin", job.Job{Every: time.Hour}, "07-02 10:00:01", "07-02 10:59:59", "07-02 12:00:01", "Job.Offset"},
@@ -159,6 +153,7 @@ func (r routine) play(s *site, local *time.Location) {
 	j.Key = key
 	j.Work = func(_ context.Context, run *job.Run) error { runs[run.Period]++; return nil }
 	j.Options = []locker.Option{locker.WithMinHold(r.minHold), locker.WithLogger(slog.New(slog.NewTextHandler(&log, nil)))}
+	j.Location = time.UTC
 	if r.zoned {
 		j.Location = local
 	}

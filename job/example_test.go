@@ -262,7 +262,7 @@ func ExampleJob_Delete() {
 }
 
 func ExampleJob_PeriodAt() {
-	j := job.Job{Every: 6 * time.Hour}
+	j := job.Job{Every: 6 * time.Hour, Location: time.UTC}
 	fmt.Println(j.PeriodAt(time.Date(2026, 12, 25, 14, 30, 0, 0, time.UTC)))
 	// Output: 2026-12-25T12:00:00Z <nil>
 }

@@ -23,7 +23,7 @@ func TestYearOfLateRetries(t *testing.T) {
 	}{
 		{"the recipe", job.Job{Every: day, Location: berlin, Offset: -time.Hour}, 1, 0, 0, 8 * time.Hour, 23*time.Hour + 10*time.Minute},
 		{"next morning", job.Job{Every: day, Location: berlin}, 1, 22, 0, time.Hour, 11 * time.Hour},
-		{"forced, without a zone", job.Job{Every: day, Force: true}, 1, 22, 0, time.Hour, 11 * time.Hour},
+		{"forced, in UTC", job.Job{Every: day, Location: time.UTC, Force: true}, 1, 22, 0, time.Hour, 11 * time.Hour},
 		{"restarts", job.Job{Every: day, Location: berlin, Offset: time.Hour}, 1, 23, 59, time.Hour, 90 * time.Minute},
 		{"Sundays", job.Job{Every: 7 * day, Location: berlin, Offset: -time.Hour}, 7, 0, 0, time.Hour, 33 * time.Hour},
 	} {
@@ -54,7 +54,7 @@ func TestYearOfLateRetries(t *testing.T) {
 func TestYearOfFailuresOnTimeIsSilent(t *testing.T) {
 	berlin := zone(t, "Europe/Berlin")
 	job.SetHostZone(t, berlin)
-	for _, location := range []*time.Location{nil, berlin} {
+	for _, location := range []*time.Location{time.UTC, berlin} {
 		onSite(t, func(t *testing.T, s *site) {
 			for n := range 365 {
 				due := time.Date(2027, 1, 1+n, 22, n%4, 0, 0, berlin)

@@ -49,7 +49,7 @@ func (j Job) validatePeriod() error {
 	case printable(j.Period, maxPeriodLength) != j.Period:
 		return fmt.Errorf("the period must be printable UTF-8 of at most %d bytes", maxPeriodLength)
 	}
-	return nil
+	return j.checkZone()
 }
 
 // length describes the length of the job's periods, or is "" if they do not follow the clock.

@@ -84,27 +84,6 @@ func TestAdviceOnAFlagAfterTheJob(t *testing.T) {
 	}
 }
 
-func TestAdviceAfterALostLocalDay(t *testing.T) {
-	t.Parallel()
-	j := newRecorded(t)
-	j.writeSuccess(time.Date(2020, 1, 2, 0, 0, 0, 0, time.UTC)) // on 1 January in the host's zone
-	const line = "locker run --key k --once-per day -E 0 "
-	const onHost = "TZ=America/New_York " + line
-	j.prints(onHost+"--period 2020-01-02T23:30:00Z false 2>&1", 0, "")
-	flags := j.advised(onHost+"--period 2020-01-03T23:30:00Z true", "check=2020-01-02, schedule=")
-	j.prints("TZ=Asia/Tokyo "+line+flags+" --period 2020-01-04T23:30:00Z"+printPeriod, 0, "2020-01-04T00:00:00-05:00\n")
-}
-
-func TestAdviceAfterALostDayEastOfUTC(t *testing.T) {
-	t.Parallel()
-	j := newRecorded(t)
-	j.writeSuccess(time.Date(2020, 3, 29, 0, 0, 0, 0, time.UTC))
-	const line = "TZ=Europe/Berlin locker run --key k --once-per day -E 0 "
-	j.prints(line+"--period 2020-03-30T01:30:00+02:00 false 2>&1", 0, "")
-	flags := j.advised(line+"--period 2020-03-31T01:30:00+02:00 true", "flags=")
-	j.prints(line+flags+printPeriod, 0, "2020-03-31T00:00:00+02:00\n")
-}
-
 // At the end of the line, a flag would go to the job.
 func TestAdviceSaysWhereFlagsBelong(t *testing.T) {
 	t.Parallel()

@@ -34,6 +34,9 @@ func TestMain(m *testing.M) {
 			signal.Notify(make(chan os.Signal, 1), s)
 		}
 	}
+	if err := os.Setenv("TZ", "UTC"); err != nil { // elsewhere, --once-per needs --time-zone
+		panic(err)
+	}
 	folder, err := os.MkdirTemp("", "locker-command-")
 	if err != nil {
 		panic(err)

@@ -136,7 +136,6 @@ func ExampleJob_Do_daily() {
 		Key:      "report",
 		Every:    24 * time.Hour,
 		Location: berlin,
-		Offset:   -time.Hour,
 		Work:     buildReport,
 		Options: []locker.Option{
 			locker.WithWait(time.Hour), locker.WithMaxHold(50 * time.Minute),

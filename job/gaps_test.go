@@ -21,7 +21,7 @@ func TestYearOfLateRetries(t *testing.T) {
 		days, hour, minute int           // the schedule
 		retry, late        time.Duration // after the scheduled time
 	}{
-		{"the recipe", job.Job{Every: day, Location: berlin, Offset: -time.Hour}, 1, 0, 0, 8 * time.Hour, 23*time.Hour + 10*time.Minute},
+		{"with an offset", job.Job{Every: day, Location: berlin, Offset: -time.Hour}, 1, 0, 0, 8 * time.Hour, 23*time.Hour + 10*time.Minute},
 		{"next morning", job.Job{Every: day, Location: berlin}, 1, 22, 0, time.Hour, 11 * time.Hour},
 		{"forced, in UTC", job.Job{Every: day, Location: time.UTC, Force: true}, 1, 22, 0, time.Hour, 11 * time.Hour},
 		{"restarts", job.Job{Every: day, Location: berlin, Offset: time.Hour}, 1, 23, 59, time.Hour, 90 * time.Minute},

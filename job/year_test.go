@@ -29,18 +29,18 @@ func at(hour, minute int) func(time.Time) bool {
 }
 
 // TestYearOfSchedules plays a year on three hosts with clock skew, start delays and kills. The jobs
-// are configured as in the manual's recipes.
+// are configured as the manual says.
 func TestYearOfSchedules(t *testing.T) {
 	servertest.Long(t)
 	berlin, newYork, midnight := zone(t, "Europe/Berlin"), zone(t, "America/New_York"), at(0, 0)
 	for seed, s := range []schedule{
-		{"hourly", func(c time.Time) bool { return c.Minute() == 0 }, 0, job.Job{Every: time.Hour, Location: berlin, Offset: -10 * time.Minute}},
-		{"midnight", midnight, 0, job.Job{Every: day, Location: berlin, Offset: -time.Hour}},
+		{"hourly", func(c time.Time) bool { return c.Minute() == 0 }, 0, job.Job{Every: time.Hour, Location: berlin}},
+		{"midnight", midnight, 0, job.Job{Every: day, Location: berlin}},
 		{"23:59", midnight, time.Minute, job.Job{Every: day, Location: berlin, Offset: time.Hour}},
 		{"01:30 in Berlin", at(1, 30), 0, job.Job{Every: day, Location: berlin}},
 		{"19:30 in New York", at(19, 30), 0, job.Job{Every: day, Location: newYork}},
-		{"weekly", func(c time.Time) bool { return midnight(c) && c.Weekday() == time.Monday }, 0, job.Job{Every: 7 * day, Location: berlin, Offset: -time.Hour}},
-		{"monthly", func(c time.Time) bool { return midnight(c) && c.Day() == 1 }, 0, job.Job{Months: 1, Location: berlin, Offset: -time.Hour}},
+		{"weekly", func(c time.Time) bool { return midnight(c) && c.Weekday() == time.Monday }, 0, job.Job{Every: 7 * day, Location: berlin}},
+		{"monthly", func(c time.Time) bool { return midnight(c) && c.Day() == 1 }, 0, job.Job{Months: 1, Location: berlin}},
 	} {
 		t.Run(s.name, func(t *testing.T) {
 			y := playYear(t, s, s.job.Location, uint64(seed))
@@ -52,12 +52,11 @@ func TestYearOfSchedules(t *testing.T) {
 	}
 }
 
-// Without the recipes' settings, the same simulation loses periods.
+// Without those settings, the same simulation loses periods.
 func TestYearFindsLostPeriods(t *testing.T) {
 	servertest.Long(t)
 	berlin := zone(t, "Europe/Berlin")
 	for _, s := range []schedule{
-		{"no offset at midnight", at(0, 0), 0, job.Job{Every: day, Location: berlin}},
 		{"no offset at 23:59", at(0, 0), time.Minute, job.Job{Every: day, Location: berlin}},
 		{"the wrong zone", at(1, 30), 0, job.Job{Every: day, Location: time.UTC}},
 	} {

@@ -33,29 +33,6 @@ func (j recorded) advised(script, before string) string {
 
 const printPeriod = " -- printenv LOCKER_PERIOD 2>&1"
 
-func TestAdviceAfterASkipAtMidnight(t *testing.T) {
-	t.Parallel()
-	const line = "locker run --key k --once-per day --time-zone UTC -E 0 "
-	skip := func() recorded {
-		j := newRecorded(t)
-		j.writeSuccess(time.Date(2020, 1, 2, 0, 0, 0, 0, time.UTC))
-		j.prints(line+"--period 2020-01-02T23:59:59Z false 2>&1", 0, "")
-		return j
-	}
-	const next = line + "--period 2020-01-04 true"
-	offset := skip().advised(next, "schedule=")
-	for _, schedule := range []string{"", offset} {
-		j := skip()
-		j.prints(line+schedule+" "+j.advised(next, "flags=")+printPeriod, 0, "2020-01-03T00:00:00Z\n")
-		if missed := j.status().Missed; len(missed) > 0 {
-			t.Errorf("with %q, %v is still missed", schedule, missed)
-		}
-	}
-	if offset != "--period-offset -1h0m0s" {
-		t.Errorf("got the advice %q for the schedule", offset)
-	}
-}
-
 // On 1 January 2027, date +%Y-W%V prints 2027-W53.
 func TestAdviceAfterAMisnamedPeriod(t *testing.T) {
 	t.Parallel()

@@ -76,7 +76,7 @@ Examples:
 
   # Once a day, although cron starts it on several hosts. Needs LOCKER_URL.
   locker run --url= --key report --wait 1h --done-exit-code 0 \
-    --once-per day --time-zone Europe/Berlin --period-offset -1h \
+    --once-per day --time-zone Europe/Berlin \
     --max-hold 50m --ttl 1m --grace 5s -- ./report.sh
 
   # Clean up first if the last run failed or crashed.

@@ -15,51 +15,13 @@ import (
 	"github.com/locker/locker/job"
 )
 
-// Each job has no zone and no offset. Only the run after the lost turn warns.
-func TestRunAfterALostTurnWarns(t *testing.T) {
-	daily := job.Job{Every: day}
-	for _, tc := range []struct {
-		name, zone         string
-		job                job.Job
-		ran, skipped, next string // on the host's clock
-		wantHint           string
-	}{
-		{"a second early once", "UTC", daily, "07-02 00:00:00", "07-02 23:59:59", "07-04 00:00:00", "Job.Offset"},
-		{"a second early twice", "UTC", daily, "07-02 00:00:00", "07-02 23:59:59", "07-03 23:59:59", "Job.Offset"},
-		{"hourly", "Europe/Berlin", job.Job{Every: time.Hour}, "07-02 10:00:01", "07-02 10:59:59", "07-02 12:00:01", "Job.Offset"},
-	} {
-		t.Run(tc.name, func(t *testing.T) {
-			local := zone(t, tc.zone)
-			job.SetHostZone(t, local)
-			onSite(t, func(t *testing.T, s *site) {
-				callAt := func(clock string, work step, want error) string {
-					due, err := time.ParseInLocation(time.DateTime, "2026-"+clock, local)
-					servertest.Must(t, err)
-					time.Sleep(time.Until(due))
-					tc.job.Work = work
-					return s.warning(tc.job, want)
-				}
-				equal(t, "log of the first run", callAt(tc.ran, succeed, nil), "")
-				equal(t, "log of the skip", callAt(tc.skipped, fail, job.ErrSucceeded), "")
-				equal(t, "log of a second skip", callAt(tc.skipped, fail, job.ErrSucceeded), "")
-				equal(t, "its accesses to the record", s.host.accesses.Load(), 1)
-				log := callAt(tc.next, fail, errWork)
-				contains(t, log, tc.wantHint)
-				contains(t, log, strings.Replace(tc.skipped, " ", "T", 1))
-				equal(t, "log of the retry", callAt(tc.next, succeed, nil), "")
-			})
-		})
-	}
-}
-
-func TestSkipIgnoresAFailedNote(t *testing.T) {
+func TestRefusalIgnoresAFailedNote(t *testing.T) {
 	onSite(t, func(t *testing.T, s *site) {
 		daily := job.Job{Key: key, Every: day, Work: succeed}
-		s.do(daily, nil)
-		time.Sleep(day - time.Second)
+		s.do(job.Job{Every: day, At: time.Now().Add(3 * day), Work: succeed}, nil)
 		writes := 0
 		s.host.intercept = func(func() error) error { writes++; return locker.ErrUnavailable }
-		equal(t, "skipped", errors.Is(daily.Do(t.Context(), s.host.client), job.ErrSucceeded), true)
+		equal(t, "refused", errors.Is(daily.Do(t.Context(), s.host.client), job.ErrFuture), true)
 		equal(t, "writes", writes, 1)
 	})
 }
@@ -118,7 +80,7 @@ func routines() []routine {
 		{name: "daily, every 6 hours", job: daily, tick: time.Hour, fires: hours(0, 6, 12, 18), skews: skews},
 		{name: "daily, every 12 hours", job: daily, tick: time.Hour, fires: hours(7, 19)},
 		{name: "daily, with a minimum hold", job: daily, tick: 8 * time.Hour, skews: skews, minHold: 5 * time.Second},
-		{name: "the recipe", job: job.Job{Every: day, Offset: -time.Hour}, zoned: true, tick: time.Hour, fires: hours(0, 4, 8), skews: skews},
+		{name: "the recipe", job: daily, zoned: true, tick: time.Hour, fires: hours(0, 4, 8), skews: skews},
 		{name: "midnight, with one early host", job: daily, zoned: true, tick: time.Hour, fires: hours(0, 4), skews: skews},
 		{name: "twice a day, every 3 hours", job: job.Job{Every: day / 2}, tick: 3 * time.Hour},
 		{name: "weekly, every 3 hours", job: job.Job{Every: 7 * day}, tick: 3 * time.Hour},
@@ -171,8 +133,8 @@ func (r routine) play(s *site, local *time.Location) {
 		}
 		for i, h := range hosts {
 			time.Sleep(time.Until(clock.Add(skews[i])))
-			period, _ := j.PeriodAt(time.Now())
-			if err := j.Do(t.Context(), h.client); runs[period] != 1 {
+			err := j.Do(t.Context(), h.client)
+			if period, _ := j.PeriodAt(time.Now()); runs[period] != 1 { // an early call has waited for its period
 				t.Fatalf("%s ran %d times: %v", period, runs[period], err)
 			}
 		}

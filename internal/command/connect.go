@@ -6,7 +6,6 @@ import (
 	"log/slog"
 	"net/url"
 	"os"
-	"slices"
 	"strings"
 	"time"
 
@@ -58,38 +57,15 @@ func parseTarget(raw string) (target, error) {
 	return target{raw, parsed}, nil
 }
 
-// flagTarget returns the backend that --url or LOCKER_URL names, or else the default.
+// flagTarget returns the backend that --url or LOCKER_URL names. There is no default, because cron,
+// sudo and systemd drop variables, and under a local lock every host would run the job.
 func flagTarget(cmd *cli.Command) (target, error) {
-	env, inEnv := os.LookupEnv("LOCKER_URL")
-	if raw := cmp.Or(cmd.String("url"), env); raw != "" {
-		return parseTarget(raw)
+	raw := cmp.Or(cmd.String("url"), os.Getenv("LOCKER_URL"))
+	if raw == "" {
+		return target{}, usagef("LOCKER_URL names no backend; set it to your server's URL, " +
+			"or write --url file: before any -- for locks that exclude only this user on this host")
 	}
-	if cmd.IsSet("url") {
-		return target{}, usagef(`--url is empty and LOCKER_URL names no backend; name a server, or "file:" for locks on this host`)
-	}
-	if inEnv {
-		report := advise
-		if cmd.Name == "run" || cmd.Name == "acquire" { // a job on another host may hold the same key
-			report = warn
-		}
-		report("LOCKER_URL is empty, so locks are local to this host")
-	}
-	if !inEnv && concernsEarlierRuns(cmd) {
-		advise("LOCKER_URL is not set, so this uses your local directory on this host; if the job uses a server, pass --url before any --")
-	}
-	if !showAdvice {
-		localNote = " in your local directory on this host (no --url or LOCKER_URL)"
-	}
-	return parseTarget("file:")
-}
-
-// localNote ends an answer that found nothing in the default directory, unless advice has already said
-// where the command looks.
-var localNote string
-
-// concernsEarlierRuns reports whether a person may have typed cmd about a job whose scheduler has a URL.
-func concernsEarlierRuns(cmd *cli.Command) bool {
-	return slices.Contains([]string{"show", "status", "break", "reset"}, cmd.Name) || cmd.Name == "run" && hasPeriod(cmd)
+	return parseTarget(raw)
 }
 
 // argumentTarget is like flagTarget, but also accepts the URL as the only argument.

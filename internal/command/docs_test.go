@@ -42,7 +42,8 @@ func shell(t *testing.T, locks, script string) *started {
 func TestDemo(t *testing.T) {
 	servertest.Long(t)
 	t.Parallel()
-	s := shell(t, lockFolder(t), recipe(t, "operating.md", "Try it"))
+	locks := lockFolder(t) // in place of the developer's own
+	s := shell(t, "/unused", strings.Replace(recipe(t, "operating.md", "Try it"), "=file:", "=file://"+locks, 1))
 	for _, want := range []string{"HOLDER", `"demo" is held by`, "the second run exited with 75"} {
 		s.ends(0, want)
 	}

@@ -210,7 +210,7 @@ func TestNobodyToGiveTheTerminal(t *testing.T) {
 func TestNoHome(t *testing.T) {
 	t.Parallel()
 	s := prepare(t, "", "run", "--", "true")
-	s.Env = append(s.Env, "LOCKER_URL=", "USER=service", "HOME=/no-such-home")
+	s.Env = append(s.Env, "LOCKER_URL=file:", "USER=service", "HOME=/no-such-home")
 	s.Dir = "/"
 	s.SysProcAttr = &syscall.SysProcAttr{Credential: &syscall.Credential{Uid: 50001, Gid: 54321}}
 	if err := s.Start(); err != nil {

@@ -21,7 +21,7 @@ that step has ended or its TTL has run out. Release waits for that, for up to
 a minute, and then says if the key is still locked.
 
 Example:
-  locker release --url= "$ticket"`
+  locker release "$ticket"`
 
 func releaseCommand() *cli.Command {
 	return &cli.Command{

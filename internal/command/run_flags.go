@@ -72,10 +72,10 @@ arguments contain secrets.
 
 Examples:
   # One at a time on this host.
-  locker run -- ./report.sh
+  locker run --url file: -- ./report.sh
 
   # Once a day, although cron starts it on several hosts. Needs LOCKER_URL.
-  locker run --url= --key report --wait 1h --done-exit-code 0 \
+  locker run --key report --wait 1h --done-exit-code 0 \
     --once-per day --time-zone Europe/Berlin \
     --max-hold 50m --ttl 1m --grace 5s -- ./report.sh
 

@@ -106,7 +106,7 @@ func showAll(ctx context.Context, l locker.Locker, asJSON bool) (err error) {
 	case asJSON:
 		err = showJSON(all...)
 	case len(all) == 0:
-		_, err = fmt.Println("no locks are held" + localNote)
+		_, err = fmt.Println("no locks are held")
 	default:
 		_, err = fmt.Print(formatTable(all, time.Now(), terminalWidth(os.Stdout)))
 	}
@@ -128,7 +128,7 @@ func showKey(ctx context.Context, l locker.Locker, key string, asJSON bool, watc
 	case asJSON:
 		err = showJSON()
 	default:
-		_, err = fmt.Println(display(key), "is free"+localNote)
+		_, err = fmt.Println(display(key), "is free")
 	}
 	adviseIfURL(key)
 	return cmp.Or[error](err, exitError(exitNo))
@@ -151,7 +151,7 @@ func showPermits(ctx context.Context, l locker.Locker, key string, permits int, 
 	if asJSON {
 		err = showJSON(all...)
 	} else {
-		text := fmt.Sprintf("%d of %d permits of %s are held%s\n", len(all), permits, display(key), localNote)
+		text := fmt.Sprintf("%d of %d permits of %s are held\n", len(all), permits, display(key))
 		if len(all) > 0 {
 			text += formatTable(all, time.Now(), terminalWidth(os.Stdout))
 		}

@@ -123,7 +123,7 @@ func checkAge(key string, s jobs.Status, maxAge time.Duration) error {
 }
 
 func noRecord(key string) error {
-	printMessage("%s has no record%s", display(key), localNote)
+	printMessage("%s has no record", display(key))
 	adviseIfURL(key)
 	return exitError(exitNo)
 }

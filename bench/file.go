@@ -35,7 +35,7 @@ var fileSystem = system{
 }
 
 var command = scenario{
-	name: "command", title: "locker run -- true",
+	name: "command", title: "locker run --key true -- true",
 	figures: []figure{{"median time added to true", "ms", true}},
 	alone:   true, run: runCommand,
 }
@@ -59,7 +59,7 @@ func runCommand(ctx context.Context, b *bench, _ peer) ([]float64, error) {
 	if err != nil {
 		return nil, err
 	}
-	locked, err := measure(program, "run", "--url", b.url, "--", "true")
+	locked, err := measure(program, "run", "--url", b.url, "--key", "true", "--", "true")
 	return []float64{milliseconds(locked - bare)}, err
 }
 

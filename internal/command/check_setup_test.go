@@ -49,14 +49,14 @@ func TestAdviceOnANewPostgreSQLDatabase(t *testing.T) {
 	tables, advisory := "postgres+table"+at, "postgres"+at
 	d.followAdvice(t, tables, exitUsage, "ddl=true", "check", "--review")
 	d.followAdvice(t, tables+"&table=My-Locks.leases", exitUsage, "ddl=true", "check", "--review")
-	d.followAdvice(t, tables+"&table=b.leases", exitUsage, "CREATE SCHEMA", "run", "true")
+	d.followAdvice(t, tables+"&table=b.leases", exitUsage, "CREATE SCHEMA", "run", "--key", "k", "true")
 	d.followAdvice(t, advisory, exitOK, "CREATE SEQUENCE", "check", "--review")
 	for _, url := range []string{tables, advisory} {
-		d.followAdvice(t, url, exitUsage, "records", "run", "--record", "true")
-		run(t, "/unused", "run", "--url", url, "--record", "true").ends(exitOK, "")
+		d.followAdvice(t, url, exitUsage, "records", "run", "--key", "k", "--record", "true")
+		run(t, "/unused", "run", "--key", "k", "--url", url, "--record", "true").ends(exitOK, "")
 	}
 	d.followAdvice(t, advisory+"&sequence=c.tokens", exitOK, "CREATE SCHEMA", "check", "--review")
-	d.followAdvice(t, advisory+"&sequence=d.tokens", exitUsage, "CREATE SCHEMA", "run", "true")
+	d.followAdvice(t, advisory+"&sequence=d.tokens", exitUsage, "CREATE SCHEMA", "run", "--key", "k", "true")
 	run(t, "/unused", "check", "--review", tables+"&table=b.other&ddl=true").ends(exitOK, "No unsafe setting")
 }
 
@@ -69,5 +69,5 @@ func TestAdviceOnANewMariaDBDatabase(t *testing.T) {
 	app := strings.Replace(server.URL, "root@", "app@", 1)
 	d.followAdvice(t, app, exitUsage, "ddl=true", "check", "--review")
 	d.followAdvice(t, app+"&table=a.leases", exitUsage, "ddl=true", "check", "--review")
-	d.followAdvice(t, server.URL+"&table=b.leases", exitUsage, "CREATE DATABASE", "run", "true")
+	d.followAdvice(t, server.URL+"&table=b.leases", exitUsage, "CREATE DATABASE", "run", "--key", "k", "true")
 }

@@ -186,9 +186,9 @@ func TestEvictingRedis(t *testing.T) {
 	url := servertest.Redis(t, servertest.RedisOptions{
 		Args: []string{"--maxmemory", "64mb", "--maxmemory-policy", "allkeys-lru"},
 	}).URL
-	run(t, "/unused", "run", "--url", url, "true").ends(64, "allow_eviction=true")
+	run(t, "/unused", "run", "--key", "k", "--url", url, "true").ends(64, "allow_eviction=true")
 	url = servertest.SkipRecovery(url + "?allow_eviction=true")
 	run(t, "/unused", "check", "--review", url).ends(1, "unsafe   eviction:")
 	run(t, "/unused", "check", url, "--review", "--json").ends(1, `"unsafe":true`)
-	run(t, "/unused", "run", "--url", url, "true").ends(0, "")
+	run(t, "/unused", "run", "--key", "k", "--url", url, "true").ends(0, "")
 }

@@ -138,7 +138,7 @@ func serveSave(ctx context.Context, conn net.Conn, run *jobs.Run) {
 	}
 	var reply saveReply
 	if err := run.Save(ctx, request.Checkpoint); err != nil {
-		reply = saveReply{exitUnavailable, derivedKey.Replace(describe(err))}
+		reply = saveReply{exitUnavailable, describe(err)}
 		if errors.Is(err, locker.ErrStaleToken) || run.Lock.Err() != nil {
 			reply.Code = exitLost
 		}

@@ -25,8 +25,8 @@ func TestWaitCoversConnecting(t *testing.T) {
 	if err := server.Kill(t.Context()); err != nil {
 		t.Fatal(err)
 	}
-	patient := start(t, lockFolder(t), "run", "--url", server.URL, "--wait", "1m", "--", "true")
-	run(t, lockFolder(t), "run", "--url", server.URL, "--wait", "1s", "--", "true").ends(69, "unavailable")
+	patient := start(t, lockFolder(t), "run", "--key", "k", "--url", server.URL, "--wait", "1m", "--", "true")
+	run(t, lockFolder(t), "run", "--key", "k", "--url", server.URL, "--wait", "1s", "--", "true").ends(69, "unavailable")
 	if err := server.Start(t.Context()); err != nil {
 		t.Fatal(err)
 	}
@@ -79,7 +79,7 @@ func TestSilentServer(t *testing.T) {
 	}
 	defer server.Close()
 	address := server.Addr().String()
-	interrupted := start(t, "/unused", "run", "--url", "redis://"+address, "--", "true")
+	interrupted := start(t, "/unused", "run", "--key", "k", "--url", "redis://"+address, "--", "true")
 	eventually(t, "signals are caught", func() bool { // SIGTSTP is the last, and Go catches it only when it is asked to
 		var caught uint64
 		status, err := os.ReadFile(fmt.Sprintf("/proc/%d/status", interrupted.Process.Pid))
@@ -96,7 +96,7 @@ func TestSilentServer(t *testing.T) {
 	}
 	var all []*started
 	for _, url := range []string{"redis://" + address, "redis+cluster://" + address, "redis+sentinel://" + address + "/x", "postgres://" + address} {
-		all = append(all, start(t, "/unused", "run", "--url", url, "--", "true"))
+		all = append(all, start(t, "/unused", "run", "--key", "k", "--url", url, "--", "true"))
 	}
 	for _, s := range all {
 		s.ends(69, "")
@@ -141,7 +141,7 @@ func TestSilentPostgresHostsAreSkipped(t *testing.T) {
 func TestStrayQuoteIsReportedInAScript(t *testing.T) {
 	t.Parallel()
 	for ending, want := range map[string]int{`"`: 1, "'": 1, "”": 1, "%22": 0, "'s": 0} {
-		s := run(t, "/unused", "run", "--url", "file://"+lockFolder(t)+"/app"+ending, "--", "true")
+		s := run(t, "/unused", "run", "--key", "k", "--url", "file://"+lockFolder(t)+"/app"+ending, "--", "true")
 		s.ends(exitOK, "")
 		if strings.Count(s.output(), "\n") != want || strings.Count(s.output(), "stray quote") != want {
 			t.Errorf("a URL that ends in %s printed %q, want %d warnings", ending, s.output(), want)
@@ -189,7 +189,7 @@ func TestServerRefusals(t *testing.T) {
 
 func TestS3NamesTheOtherBuild(t *testing.T) {
 	t.Parallel()
-	run(t, "/unused", "run", "--url", "s3://bucket/prefix", "--", "true").ends(64, installWithS3)
+	run(t, "/unused", "run", "--key", "k", "--url", "s3://bucket/prefix", "--", "true").ends(64, installWithS3)
 	for _, page := range []string{"s3.md", "operating.md"} {
 		text, err := os.ReadFile("../../docs/" + page)
 		if err != nil || !strings.Contains(string(text), strings.TrimPrefix(installWithS3, "go install ")) {

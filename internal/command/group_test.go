@@ -42,7 +42,7 @@ func TestStepGetsGraceAfterALoss(t *testing.T) {
 	defer step.kill()
 	run(t, locks, "break", "--yes", "job").ends(0, "revoked")
 	s.ends(exitLost, "")
-	run(t, locks, "run", "--", "cat", step.path+".done").ends(0, "")
+	run(t, locks, "run", "--key", "k", "--", "cat", step.path+".done").ends(0, "")
 }
 
 func TestStubbornStepIsKilledAfterGrace(t *testing.T) {

@@ -34,12 +34,12 @@ func TestPipeline(t *testing.T) {
 	t.Parallel()
 	x := atTerminal(t, lockFolder(t), "/bin/sh", "-i")
 	x.expect("ready> ")
-	x.types(`"$LOCKER" run -- sh -c 'echo come; sleep 1' | { read word; echo "wel$word"; read line </dev/tty; echo "got $line"; }` + "\n")
+	x.types(`"$LOCKER" run --key k -- sh -c 'echo come; sleep 1' | { read word; echo "wel$word"; read line </dev/tty; echo "got $line"; }` + "\n")
 	x.expect("welcome")
 	x.types("one\n")
 	x.expect("got one")
 	x.expect("ready> ")
-	x.types(`echo password | "$LOCKER" run -- sh -c 'echo asking; read line </dev/tty; read word; echo "$line and $word"'` + "\n")
+	x.types(`echo password | "$LOCKER" run --key k -- sh -c 'echo asking; read line </dev/tty; read word; echo "$line and $word"'` + "\n")
 	x.expect("asking\r\n")
 	x.types("two\n")
 	x.expect("two and password")
@@ -56,7 +56,7 @@ func TestStoppedPipeline(t *testing.T) {
 	file := filepath.Join(t.TempDir(), "pid")
 	x := atTerminal(t, lockFolder(t), "/bin/sh", "-i")
 	x.expect("ready> ")
-	x.types(`"$LOCKER" run --ttl 30s -- sh -c 'echo $$ >` + file + `; exec sleep 100' | cat` + "\n")
+	x.types(`"$LOCKER" run --key k --ttl 30s -- sh -c 'echo $$ >` + file + `; exec sleep 100' | cat` + "\n")
 	pid := exists(t, file)
 	x.types("\x1a")
 	stopped(t, pid, true)
@@ -77,7 +77,7 @@ func TestNothingGoesOnWhileStopped(t *testing.T) {
 			file := filepath.Join(t.TempDir(), "pid")
 			x := atTerminal(t, lockFolder(t), "/bin/sh", "-i")
 			x.expect("ready> ")
-			x.types(`"$LOCKER" run --ttl 30s -- sh -c '(trap "" TSTP; exec sh -c "echo \$\$ >` + file + `; exec sleep 100") & cat'` + pipe + "\n")
+			x.types(`"$LOCKER" run --key k --ttl 30s -- sh -c '(trap "" TSTP; exec sh -c "echo \$\$ >` + file + `; exec sleep 100") & cat'` + pipe + "\n")
 			pid := exists(t, file)
 			x.catReads()
 			x.types("\x1a")
@@ -97,7 +97,7 @@ func TestBackground(t *testing.T) {
 	t.Parallel()
 	x := atTerminal(t, lockFolder(t), "/bin/sh", "-i")
 	x.expect("ready> ")
-	x.types(`"$LOCKER" run --ttl 30s -- sh -c 'read line; echo "got $line"' &` + "\n")
+	x.types(`"$LOCKER" run --key k --ttl 30s -- sh -c 'read line; echo "got $line"' &` + "\n")
 	x.expect("ready> ")
 	eventually(t, "the shell says that it is stopped", func() bool {
 		x.types("jobs\n")
@@ -116,7 +116,7 @@ func TestBackground(t *testing.T) {
 // Ctrl-Z has no effect if no shell could resume the job.
 func TestNobodyToContinue(t *testing.T) {
 	t.Parallel()
-	for _, args := range [][]string{{program, "run", "--", "cat"}, {"/bin/sh", "-c", `"$LOCKER" run -- cat; :`}} {
+	for _, args := range [][]string{{program, "run", "--key", "k", "--", "cat"}, {"/bin/sh", "-c", `"$LOCKER" run --key k -- cat; :`}} {
 		x := atTerminal(t, lockFolder(t), args[0], args[1:]...)
 		x.types("one\n")
 		x.expect("one\r\none\r\n")
@@ -191,7 +191,7 @@ func TestNobodyToGiveTheTerminal(t *testing.T) {
 			}
 			x := atTerminal(t, locks, "/bin/sh", "-i")
 			x.expect("ready> ")
-			x.types(`sh -c '"$LOCKER" run -- sh ` + script + ` ` + folder + ` 2>` + folder + `/said &'` + "\n")
+			x.types(`sh -c '"$LOCKER" run --key k -- sh ` + script + ` ` + folder + ` 2>` + folder + `/said &'` + "\n")
 			x.expect("ready> ")
 			pid := exists(t, filepath.Join(folder, "begun"))
 			if err := os.WriteFile(filepath.Join(folder, "go"), nil, 0o600); err != nil {
@@ -209,7 +209,7 @@ func TestNobodyToGiveTheTerminal(t *testing.T) {
 // For a user without a home directory, the error names the directory and a remedy.
 func TestNoHome(t *testing.T) {
 	t.Parallel()
-	s := prepare(t, "", "run", "--", "true")
+	s := prepare(t, "", "run", "--key", "k", "--", "true")
 	s.Env = append(s.Env, "LOCKER_URL=file:", "USER=service", "HOME=/no-such-home")
 	s.Dir = "/"
 	s.SysProcAttr = &syscall.SysProcAttr{Credential: &syscall.Credential{Uid: 50001, Gid: 54321}}
@@ -288,7 +288,7 @@ func TestHarmlessSignalsWhileWaiting(t *testing.T) {
 func TestStoppedByHand(t *testing.T) {
 	t.Parallel()
 	file := filepath.Join(t.TempDir(), "pid")
-	s := prepare(t, lockFolder(t), "run", "--ttl", "30s", "--", "sh", "-c", `echo $$ >"$0"; exec sleep 100`, file)
+	s := prepare(t, lockFolder(t), "run", "--key", "k", "--ttl", "30s", "--", "sh", "-c", `echo $$ >"$0"; exec sleep 100`, file)
 	s.SysProcAttr = &syscall.SysProcAttr{Setpgid: true} // as a shell starts it
 	s.begin()
 	pid, own := exists(t, file), strconv.Itoa(s.Process.Pid)
@@ -321,7 +321,7 @@ func TestFirstDies(t *testing.T) {
 func asFirst(t *testing.T, script string, args ...string) *started {
 	t.Helper()
 	s := prepare(t, lockFolder(t), append([]string{
-		"--user", "--map-root-user", "--pid", "--fork", "--mount-proc", program, "run", "--", "sh", "-c", script,
+		"--user", "--map-root-user", "--pid", "--fork", "--mount-proc", program, "run", "--key", "k", "--", "sh", "-c", script,
 	}, args...)...)
 	path, err := exec.LookPath("unshare")
 	if err != nil {

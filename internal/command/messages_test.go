@@ -21,7 +21,7 @@ func TestMessagesNameTheMistake(t *testing.T) {
 		{script: "locker run --grace 1s --ttl 1s true", code: 64, says: "at most 666ms,"},
 		{script: "locker run --grace 20d true", code: 64, says: "at most 10s", omits: "set --ttl"},
 		{script: "locker run --grace 0 true", code: 64, says: "must be positive", omits: "--ttl"},
-		{script: "locker run --grace 30s --ttl 1m30s true"},
+		{script: "locker run --key k --grace 30s --ttl 1m30s true"},
 		{script: "locker run --grace 666ms --ttl 1s --no-wait no-such-command", code: 127},
 
 		{script: "locker run no-such-command --daily", code: 127, omits: "--key"},

@@ -35,7 +35,7 @@ func printWithCommand(message, command string) {
 }
 
 func messageLine(text string) string {
-	text = redactArgs(derivedKey.Replace(text), os.Args[1:])
+	text = redactArgs(text, os.Args[1:])
 	return commandName + ": " + printable(oneLine(text))
 }
 

@@ -10,12 +10,12 @@ import (
 	"slices"
 	"strings"
 	"time"
-	"unicode/utf8"
 
 	"github.com/urfave/cli/v3"
 
 	"github.com/locker/locker"
 	"github.com/locker/locker/internal/command/supervise"
+	"github.com/locker/locker/internal/shellword"
 	"github.com/locker/locker/internal/ticket"
 )
 
@@ -67,12 +67,11 @@ variables, which are empty if unknown:
 locker exits with its code.
 
 Without --wait, locker waits for the lock indefinitely, but gives up if the
-server is unavailable. Other clients can read the key, so set --key if the
-arguments contain secrets.
+server is unavailable. Other clients can read the key, so keep secrets out.
 
 Examples:
   # One at a time on this host.
-  locker run --url file: -- ./report.sh
+  locker run --url file: --key report -- ./report.sh
 
   # Once a day, although cron starts it on several hosts. Needs LOCKER_URL.
   locker run --key report --wait 1h --done-exit-code 0 \
@@ -137,9 +136,6 @@ func runCommand() *cli.Command {
 			if err != nil {
 				return err
 			}
-			if t.isServer() && !cmd.IsSet("key") && o.ticket == nil && len(o.argv) > 1 {
-				advise("the command's arguments are stored on the server as the lock's key; set --key before --")
-			}
 			if t.isAdvisory() && o.holder != "" { // advisory locks have no label, but sessions do
 				t = t.withDefault("application_name", o.holder)
 			}
@@ -152,7 +148,7 @@ func (o *runOptions) flags() []cli.Flag {
 	return []cli.Flag{
 		&cli.StringFlag{
 			Name: "key", Category: lockGroup, Destination: &o.key,
-			Usage: "the lock's `NAME`", DefaultText: "the command and its arguments",
+			Usage: "the lock's `NAME`; required, except with a ticket",
 		},
 		&cli.StringSliceFlag{
 			Name: "extra-key", Category: lockGroup, Destination: &o.extraKeys,
@@ -233,11 +229,10 @@ func (o *runOptions) parse(cmd *cli.Command) (err error) {
 	if err := o.parseTicket(cmd); err != nil {
 		return err
 	}
-	if err := o.parseKeys(cmd); err != nil {
+	if o.path, err = lookPath(cmd, o.argv[0]); err != nil { // first, because it can tell where the key went
 		return err
 	}
-	o.path, err = lookPath(cmd, o.argv[0])
-	return err
+	return o.parseKeys(cmd)
 }
 
 func (o *runOptions) checkRanges(cmd *cli.Command) error {
@@ -293,20 +288,10 @@ func (o *runOptions) parseKeys(cmd *cli.Command) error {
 		return usagef("--key is empty")
 	case slices.Contains(o.extraKeys, ""):
 		return usagef("--extra-key is empty")
-	case o.key == "" && len(o.extraKeys) > 0:
-		return usagef("--extra-key requires --key before --")
 	case o.key == "":
-		// Every version must derive the same key, or they would not exclude each other.
-		o.key = strings.Join(o.argv, " ")
-		if len(o.key) > locker.MaxKeyLength || !utf8.ValidString(o.key) {
-			return usagef("the command is too long for a key, or is not UTF-8; set --key before --")
-		}
-		if len(o.argv) > 1 {
-			hideArguments(o.key, o.program())
-		}
-		if o.periodic {
-			advise("without --key before --, a period runs again whenever the command's path or arguments change")
-		}
+		return usagef("--key is missing; write --key NAME before --, with a name that only this job has. "+
+			"To keep the lock and record that it had without --key, write --key %s unless that contains a secret",
+			shellword.Quote(o.commandPattern(cmd)))
 	case cmd.Count("key") > 1:
 		advise("only the last --key is locked; use --extra-key to lock several keys")
 	}
@@ -318,6 +303,17 @@ func (o *runOptions) parseKeys(cmd *cli.Command) error {
 	}
 	noteName(o.holder)
 	return nil
+}
+
+// commandPattern describes the child's words, joined by spaces, without showing its arguments.
+func (o *runOptions) commandPattern(cmd *cli.Command) string {
+	switch {
+	case cmd.IsSet("command"):
+		return "sh -c SCRIPT"
+	case len(o.argv) > 1:
+		return o.argv[0] + " ARGUMENTS"
+	}
+	return o.argv[0]
 }
 
 func (o *runOptions) keys() []string { return append([]string{o.key}, o.extraKeys...) }

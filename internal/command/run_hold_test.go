@@ -24,10 +24,3 @@ func TestJobThatCannotStartKeepsNoHold(t *testing.T) {
 	run(t, locks, "run", "--key", "k", "--min-hold", "1h", script).ends(exitCannotRun, "job")
 	run(t, locks, "run", "--key", "k", "-n", "true").ends(0, "")
 }
-
-func TestConflictWithHoldHidesArguments(t *testing.T) {
-	t.Parallel()
-	locks, args := lockFolder(t), []string{"run", "-n", "--min-hold", "1h", "--", "true", `-p"hunter2`}
-	run(t, locks, args...).ends(0, "")
-	run(t, locks, args...).ends(exitHeld, `"true ..." is held`)
-}

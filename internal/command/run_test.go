@@ -22,9 +22,9 @@ import (
 func TestRunIsTheCommand(t *testing.T) {
 	t.Parallel()
 	locks := lockFolder(t)
-	run(t, locks, "run", "--", "true").ends(0, "")
-	run(t, locks, "run", "sh", "-c", "exit 7").ends(7, "")
-	run(t, locks, "run", "--", "sh", "-c", "kill -KILL $$").ends(128+9, "")
+	run(t, locks, "run", "--key", "k", "--", "true").ends(0, "")
+	run(t, locks, "run", "--key", "k", "sh", "-c", "exit 7").ends(7, "")
+	run(t, locks, "run", "--key", "k", "--", "sh", "-c", "kill -KILL $$").ends(128+9, "")
 
 	s := prepare(t, locks, "run", "--key", "a key", "--ttl", "20s", "--", "sh", "-c", `cat; echo "$LOCKER_KEY|$LOCKER_TTL|$0" "$@" >&2; echo "$LOCKER_TOKEN"`, "x", "y z", "--")
 	s.Stdin = strings.NewReader("what comes in\n")
@@ -192,11 +192,11 @@ func TestRenewalsFail(t *testing.T) {
 func TestMaxHold(t *testing.T) {
 	t.Parallel()
 	began := time.Now()
-	run(t, lockFolder(t), "run", "--ttl", "1h", "--max-hold", "300ms", "--", "sleep", "100").ends(76, "was lost: max hold")
+	run(t, lockFolder(t), "run", "--key", "k", "--ttl", "1h", "--max-hold", "300ms", "--", "sleep", "100").ends(76, "was lost: max hold")
 	if took := time.Since(began); took > 20*time.Second {
 		t.Errorf("it took %v", took)
 	}
-	run(t, lockFolder(t), "run", "--max-hold", "50ms", "--on-lost", "kill -TERM $PPID; sleep 0.1; echo undone", "--", "sleep", "100").ends(76, "undone")
+	run(t, lockFolder(t), "run", "--key", "k", "--max-hold", "50ms", "--on-lost", "kill -TERM $PPID; sleep 0.1; echo undone", "--", "sleep", "100").ends(76, "undone")
 }
 
 func TestMissingInterpreter(t *testing.T) {
@@ -205,7 +205,7 @@ func TestMissingInterpreter(t *testing.T) {
 	if err := os.WriteFile(script, []byte("#!/bin/sh\r\ntrue\r\n"), 0o700); err != nil {
 		t.Fatal(err)
 	}
-	run(t, lockFolder(t), "run", "--", script).ends(127, "interpreter not found")
+	run(t, lockFolder(t), "run", "--key", "k", "--", script).ends(127, "interpreter not found")
 }
 
 // guarded waits until locker has started its watchdog.
@@ -248,7 +248,7 @@ func TestKilledYoung(t *testing.T) {
 	needsLinuxSupervisor(t)
 	t.Parallel()
 	file := filepath.Join(t.TempDir(), "pid")
-	s := start(t, lockFolder(t), "run", "--", "sh", "-c", `echo $$ >"$0"; exec sleep 100`, file)
+	s := start(t, lockFolder(t), "run", "--key", "k", "--", "sh", "-c", `echo $$ >"$0"; exec sleep 100`, file)
 	pid := exists(t, file)
 	if err := s.Process.Kill(); err != nil {
 		t.Fatal(err)
@@ -260,7 +260,7 @@ func TestChildKilled(t *testing.T) {
 	t.Parallel()
 	locks := lockFolder(t)
 	file := filepath.Join(t.TempDir(), "pid")
-	s := start(t, locks, "run", "--", "sh", "-c", `echo $$ >"$0"; exec sleep 100`, file)
+	s := start(t, locks, "run", "--key", "k", "--", "sh", "-c", `echo $$ >"$0"; exec sleep 100`, file)
 	pid, err := strconv.Atoi(exists(t, file))
 	if err != nil {
 		t.Fatal(err)
@@ -277,7 +277,7 @@ func TestStoppedGroup(t *testing.T) {
 	t.Parallel()
 	locks := lockFolder(t)
 	file := filepath.Join(t.TempDir(), "pid")
-	s := start(t, locks, "run", "--", "sh", "-c", `echo $$ >"$0"; while :; do sleep 0.05; done`, file)
+	s := start(t, locks, "run", "--key", "k", "--", "sh", "-c", `echo $$ >"$0"; while :; do sleep 0.05; done`, file)
 	pid, err := strconv.Atoi(exists(t, file))
 	if err != nil {
 		t.Fatal(err)
@@ -337,7 +337,7 @@ func TestSignalsArePassedOn(t *testing.T) {
 	for _, s := range []syscall.Signal{syscall.SIGTERM, syscall.SIGINT, syscall.SIGHUP, syscall.SIGUSR1} {
 		file := filepath.Join(t.TempDir(), "pid")
 		name := strings.TrimPrefix(unix.SignalName(s), "SIG")
-		cmd := start(t, lockFolder(t), "run", "--", "sh", "-c", `trap "exit 5" `+name+`; echo $$ >"$0"; while :; do sleep 0.02; done`, file)
+		cmd := start(t, lockFolder(t), "run", "--key", "k", "--", "sh", "-c", `trap "exit 5" `+name+`; echo $$ >"$0"; while :; do sleep 0.02; done`, file)
 		exists(t, file)
 		signalTo(t, cmd.Process.Pid, s)
 		cmd.ends(5, "")
@@ -392,7 +392,7 @@ func TestFullPipe(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	s = prepare(t, locks, "run", "--", "yes")
+	s = prepare(t, locks, "run", "--key", "k", "--", "yes")
 	s.Stdout = w
 	s.begin()
 	_ = w.Close()

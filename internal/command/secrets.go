@@ -9,13 +9,6 @@ import (
 	"github.com/locker/locker/internal/lockurl"
 )
 
-// derivedKey shortens a key made from the job's arguments, any of which may be a secret.
-var derivedKey = strings.NewReplacer()
-
-func hideArguments(key, program string) {
-	derivedKey = strings.NewReplacer(escape(key), program+" ...", key, program+" ...")
-}
-
 // names holds the arguments that are keys or labels. It is filled before a backend is opened.
 var names []string
 

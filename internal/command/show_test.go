@@ -87,10 +87,10 @@ func TestShowOnPostgres(t *testing.T) {
 	}
 
 	// Taking a lock without the sequence gets advice, but no warning.
-	if s := run(t, "/unused", "run", "--url", server.URL+"&ddl=false", "true"); s.code() != 0 || s.output() != "" {
+	if s := run(t, "/unused", "run", "--key", "k", "--url", server.URL+"&ddl=false", "true"); s.code() != 0 || s.output() != "" {
 		t.Errorf("without the sequence: got %d, %q; want a silent success", s.code(), s.output())
 	}
-	run(t, "/unused", "run", "--verbose", "--url", server.URL+"&ddl=false", "true").ends(0, "CREATE SEQUENCE")
+	run(t, "/unused", "run", "--key", "k", "--verbose", "--url", server.URL+"&ddl=false", "true").ends(0, "CREATE SEQUENCE")
 	run(t, "/unused", "check", "--review", server.URL).ends(0, "CREATE SEQUENCE")
 
 	// A lock without a token, as LockTx takes it.
@@ -120,7 +120,7 @@ func TestShowAsReadOnlyRole(t *testing.T) {
 	url := strings.Replace(server.URL, "postgres@", "reader@", 1)
 	run(t, "/unused", "show", "--url", url, "k").ends(0, "TOKEN")
 	run(t, "/unused", "show", "--url", url, "other").ends(1, "other is free")
-	run(t, "/unused", "run", "--url", url, "true").ends(exitUsage, "can only read")
+	run(t, "/unused", "run", "--key", "k", "--url", url, "true").ends(exitUsage, "can only read")
 }
 
 func TestFormatTable(t *testing.T) {

@@ -134,7 +134,7 @@ func (x *pty) code() int {
 // The command can read from the terminal and gets Ctrl-C.
 func TestTerminal(t *testing.T) {
 	t.Parallel()
-	x := atTerminal(t, lockFolder(t), program, "run", "--", "sh", "-c",
+	x := atTerminal(t, lockFolder(t), program, "run", "--key", "k", "--", "sh", "-c",
 		`test -t 0 && test -t 1 && echo terminal; read line; echo "got $line"; trap "echo interrupted; exit 9" INT; echo go; while :; do sleep 0.02; done`)
 	x.expect("terminal")
 	x.types("a line\n")
@@ -155,7 +155,7 @@ func TestTrappedCtrlC(t *testing.T) {
 			t.Parallel()
 			worker := step{T: t, path: filepath.Join(t.TempDir(), "worker")}
 			script := fmt.Sprintf(`trap 'exit %d' INT; sh -c 'trap "" HUP; echo $$ >"$0"; exec sleep 60' "$0" & wait`, code)
-			x := atTerminal(t, lockFolder(t), program, "run", "--grace", "1s", "--", "sh", "-c", script, worker.path)
+			x := atTerminal(t, lockFolder(t), program, "run", "--key", "k", "--grace", "1s", "--", "sh", "-c", script, worker.path)
 			worker.pid = exists(t, worker.path)
 			defer worker.kill()
 			x.types("\x03")
@@ -217,7 +217,7 @@ func TestLostWhileStopped(t *testing.T) {
 	file := filepath.Join(t.TempDir(), "pid")
 	x := atTerminal(t, lockFolder(t), "/bin/sh", "-i")
 	x.expect("ready> ")
-	x.types(`"$LOCKER" run --ttl 2400ms ` + noGrace + ` -- sh -c 'echo $$ >` + file + `; cat; echo went on'` + "\n")
+	x.types(`"$LOCKER" run --key k --ttl 2400ms ` + noGrace + ` -- sh -c 'echo $$ >` + file + `; cat; echo went on'` + "\n")
 	pid := exists(t, file)
 	x.catReads()
 	x.types("\x1a")
@@ -240,7 +240,7 @@ func TestStoppedCompensation(t *testing.T) {
 	t.Parallel()
 	x := atTerminal(t, lockFolder(t), "/bin/sh", "-i")
 	x.expect("ready> ")
-	x.types(`"$LOCKER" run --max-hold 100ms --on-lost 'echo un''doing; read line; echo "undone: $line"' -- sleep 100` + "\n")
+	x.types(`"$LOCKER" run --key k --max-hold 100ms --on-lost 'echo un''doing; read line; echo "undone: $line"' -- sleep 100` + "\n")
 	x.expect("undoing")
 	x.types("\x1a")
 	x.expect("ready> ")
@@ -331,7 +331,7 @@ func TestBrokenPromise(t *testing.T) {
 func TestNohup(t *testing.T) {
 	t.Parallel()
 	file := filepath.Join(t.TempDir(), "pids")
-	cmd := exec.CommandContext(t.Context(), "/bin/sh", "-c", `trap "" HUP; exec "$0" run -- sh -c 'echo $PPID >"$0"; sleep 0.5' "$1"`, program, file)
+	cmd := exec.CommandContext(t.Context(), "/bin/sh", "-c", `trap "" HUP; exec "$0" run --key k -- sh -c 'echo $PPID >"$0"; sleep 0.5' "$1"`, program, file)
 	cmd.Env = append(os.Environ(), "LOCKER_URL=file://"+t.TempDir())
 	if err := cmd.Start(); err != nil {
 		t.Fatal(err)

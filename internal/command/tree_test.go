@@ -113,7 +113,7 @@ func TestStepStartedAfterTheSignal(t *testing.T) {
 	for _, signal := range []syscall.Signal{syscall.SIGTERM, syscall.SIGHUP} {
 		file := filepath.Join(t.TempDir(), "pid")
 		job := `trap 'sleep 600 & exit 1' TERM HUP; echo $$ >"$0"; while :; do sleep 0.02; done`
-		s := start(t, lockFolder(t), "run", "--grace", "200ms", "--", "sh", "-c", job, file)
+		s := start(t, lockFolder(t), "run", "--key", "k", "--grace", "200ms", "--", "sh", "-c", job, file)
 		exists(t, file)
 		signalTo(t, s.Process.Pid, signal)
 		s.ends(1, "")
@@ -205,7 +205,7 @@ func TestStepContinuesAfterNormalExit(t *testing.T) {
 func TestEarlierChildIsSpared(t *testing.T) {
 	t.Parallel()
 	file := filepath.Join(t.TempDir(), "pid")
-	s := shell(t, lockFolder(t), `setsid sleep 60 >/dev/null 2>&1 & echo $! >`+file+`; exec locker run --max-hold 100ms sleep 60`)
+	s := shell(t, lockFolder(t), `setsid sleep 60 >/dev/null 2>&1 & echo $! >`+file+`; exec locker run --key k --max-hold 100ms sleep 60`)
 	earlier := step{T: t, pid: exists(t, file)}
 	defer earlier.kill()
 	if s.ends(exitLost, ""); !earlier.runs() {
@@ -219,7 +219,7 @@ func TestEarlierChildsOrphanIsSpared(t *testing.T) {
 	dir := t.TempDir()
 	s := shell(t, lockFolder(t), `cd `+dir+`; mkfifo ready begun
 		setsid sh -c 'echo >ready; read x <begun; pid=$(sleep 60 >&2 & echo $!); echo $pid >orphan; echo $$ >child; exec sleep 60' >/dev/null 2>&1 &
-		read x <ready; exec locker run -c 'echo >begun; exec sleep 60'`)
+		read x <ready; exec locker run --key k -c 'echo >begun; exec sleep 60'`)
 	orphan, child := step{T: t, pid: exists(t, dir+"/orphan")}, step{T: t, pid: exists(t, dir+"/child")}
 	defer orphan.kill()
 	defer child.kill()
@@ -256,7 +256,7 @@ func TestStepIsSuspended(t *testing.T) {
 	needsLinuxSupervisor(t)
 	t.Parallel()
 	file := filepath.Join(t.TempDir(), "pid")
-	s := prepare(t, lockFolder(t), "run", "--ttl", "30s", "--", "sh", "-c",
+	s := prepare(t, lockFolder(t), "run", "--key", "k", "--ttl", "30s", "--", "sh", "-c",
 		`setsid sh -c 'echo $$ >"$0"; exec sleep 60' "$0" & wait`, file)
 	s.SysProcAttr = &syscall.SysProcAttr{Setpgid: true} // as a shell starts it
 	s.begin()

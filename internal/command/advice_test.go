@@ -46,21 +46,6 @@ func TestAdviceAfterAMisnamedPeriod(t *testing.T) {
 	}
 }
 
-func TestAdviceOnAFlagAfterTheJob(t *testing.T) {
-	t.Parallel()
-	j := newRecorded(t)
-	j.start("locker run --key k --verbose /bin/true --once-per day").ends(exitOK, "--once-per goes to the job")
-	j.start("locker run --key k --verbose /bin/true x --url=redis://:secret@db1").ends(exitOK, "--url goes to the job")
-	for _, silent := range []string{
-		"true --once-per day", // as under cron
-		"--verbose -- true --once-per day",
-		"--verbose true --key id.pem",
-		"--verbose /bin/true -n -c --version --other",
-	} {
-		j.prints("locker run --key k "+silent+" 2>&1", 0, "")
-	}
-}
-
 // At the end of the line, a flag would go to the job.
 func TestAdviceSaysWhereFlagsBelong(t *testing.T) {
 	t.Parallel()

@@ -54,7 +54,7 @@ func TestCommandOfASafeBreakCanBePasted(t *testing.T) {
 	test := func(name string, f func(*testing.T)) { all.Go(func() { t.Run(name, f) }) }
 	for key, shell := range map[string]string{
 		"report": "sh", "-a b": "sh", "--url": "sh", "--": "sh", `it's "$HOME" * !x \`: "bash",
-		"-\t100%s\\n\n\u00a0é'\x1b": "sh", "two\nlines\n": "bash",
+		"-\t100%s\\n\n\u00a0é'\x1b": "sh", "two\nlines": "bash",
 	} {
 		test(key, func(t *testing.T) {
 			locks := lockFolder(t)

@@ -292,12 +292,15 @@ func (o *runOptions) parseKeys(cmd *cli.Command) error {
 		return usagef("--key is missing; write --key NAME before --, with a name that only this job has. "+
 			"To keep the lock and record that it had without --key, write --key %s unless that contains a secret",
 			shellword.Quote(o.commandPattern(cmd)))
-	case cmd.Count("key") > 1:
-		advise("only the last --key is locked; use --extra-key to lock several keys")
 	}
 	for _, key := range o.keys() {
 		if err := (locker.Request{Key: key, ID: "x", TTL: o.ttl, Holder: o.holder}).Validate(); err != nil {
 			return usageError{err}
+		}
+		// A ticket's key is already locked, and a job's command line may end in white space.
+		deliberate := o.ticket != nil || key == strings.Join(o.argv, " ")
+		if err := checkKey(key); err != nil && !deliberate {
+			return err
 		}
 		noteKey(key)
 	}

@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"os"
-	"strings"
 	"time"
 
 	"github.com/urfave/cli/v3"
@@ -14,7 +13,8 @@ import (
 	"github.com/locker/locker/internal/ticket"
 )
 
-// parseTicket reads --ticket, or else the variable. A run for another key ignores the variable.
+// parseTicket reads --ticket, or else the variable. A run for another key ignores the variable,
+// but only if it is intact: otherwise the run might be a step whose pipeline has lost its lock.
 func (o *runOptions) parseTicket(cmd *cli.Command) error {
 	text, explicit := cmd.String("ticket"), cmd.IsSet("ticket")
 	if !explicit {
@@ -23,22 +23,21 @@ func (o *runOptions) parseTicket(cmd *cli.Command) error {
 		if !inEnv {
 			return nil
 		}
-		if cmd.IsSet("key") && o.key != locker.Ticket(text).Key() {
-			warnIfMeantFor(o.key, text)
+		if key := locker.Ticket(text).Key(); key != "" && cmd.IsSet("key") && o.key != key {
 			return nil
 		}
 	}
-	source := ticketVariable // for messages, because the user may not know that it is set
-	if cmd.IsSet("ticket") {
-		source = "--ticket"
-	}
-	if text == "" {
-		return usagef("%s is empty; did locker acquire fail?", source)
+	source, remedy := "--ticket", "pass what locker acquire printed, with no quotes in the value"
+	if !explicit { // the user may not know that the variable is set
+		source = ticketVariable
+		remedy += ", or unset the variable if this run is no step of a pipeline"
 	}
 	t, err := ticket.Parse(text)
 	switch {
+	case text == "":
+		return usagef("%s is empty; did locker acquire fail? Otherwise %s", source, remedy)
 	case err != nil:
-		return usageError{err}
+		return usagef("%s is malformed; %s", source, remedy)
 	case cmd.IsSet("key") && o.key != t.Key:
 		return usagef("the ticket is for the key %q, not for --key %q", t.Key, o.key)
 	case len(o.extraKeys) > 0, o.permits > 1, o.shared, o.minHold > 0:
@@ -46,20 +45,6 @@ func (o *runOptions) parseTicket(cmd *cli.Command) error {
 	}
 	o.key, o.ticket = t.Key, &t
 	return nil
-}
-
-// warnIfMeantFor warns that a run ignores the variable, unless it has a ticket for another key. The
-// run would wait for its own pipeline, or start between the steps of another.
-func warnIfMeantFor(key, text string) {
-	const effect = "so this run takes a lock of its own on"
-	switch unquoted := locker.Ticket(strings.Trim(text, "\"' \r\n")); {
-	case unquoted == "":
-		warn("%s is empty, %s %q; did locker acquire fail?", ticketVariable, effect, key)
-	case unquoted.Key() == key:
-		warn("%s contains quotes, %s %q; remove them", ticketVariable, effect, key)
-	case unquoted.Key() == "":
-		warn("%s is malformed, %s %q", ticketVariable, effect, key)
-	}
 }
 
 // errStepRuns means that another run has the ticket's lock, or had it when it was killed.

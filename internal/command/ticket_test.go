@@ -141,10 +141,4 @@ func TestTicketInput(t *testing.T) {
 		j.start(script).ends(exitUsage, want)
 	}
 	j.prints(with+`locker release`, 0, "")
-
-	const quoted = `export LOCKER_TICKET="'$(cat ticket)'"; `
-	j.prints(quoted+`locker run --key other true`, 0, "")
-	j.start(quoted+`locker run --key 'a b:c' true`).ends(0, "contains quotes")
-	j.start(`LOCKER_TICKET= locker run --key k true`).ends(0, "is empty")
-	j.start(`LOCKER_TICKET=locker1:k locker run --key k true`).ends(0, "is malformed")
 }

@@ -37,7 +37,7 @@ package casbackend
 //     fail. Its Backend does not grant the sender's request again. Checks: transfer-once, transfer,
 //     TestWriteNeedsTheVersionThatWasRead, TestExpiredLeaseIsNotRevived,
 //     TestSendersRequestIsNotGrantedAgain.
-//   - A transfer that revokes the lock, as locker break --safe does, never shortens the lease. Nor does
+//   - A transfer that revokes the lock, as locker break does, never shortens the lease. Nor does
 //     a repeat, once a call has returned the lease. Checks: TestRevocationDoesNotShortenTheLease,
 //     TestRepeatedTransferShortensOnlyALeaseThatNobodyHas.
 //   - A withdrawal starts no more writes for a request, and gives the record a new version, so that one

@@ -14,13 +14,13 @@ import (
 	"github.com/locker/locker/internal/backend"
 )
 
-// revocationOf returns the arguments with which locker break --safe calls Transfer.
+// revocationOf returns the arguments with which locker break calls Transfer.
 func revocationOf(held locker.Lease) (from locker.Lease, to locker.Request) {
 	held.State = backend.Revocation{}
 	return held, requestFor(held.Key, time.Second)
 }
 
-// revoke does what locker break --safe does.
+// revoke does what locker break does.
 func (f *fixture) revoke(held locker.Lease) {
 	f.t.Helper()
 	from, to := revocationOf(held)

@@ -40,7 +40,7 @@ func TestStepGetsGraceAfterALoss(t *testing.T) {
 	locks := lockFolder(t)
 	s, step := startStep(t, locks, scriptWithStep, slowCleanUp, "--ttl", "1m")
 	defer step.kill()
-	run(t, locks, "break", "--yes", "job").ends(0, "revoked")
+	run(t, locks, "break", "--force", "--yes", "job").ends(0, "revoked")
 	s.ends(exitLost, "")
 	run(t, locks, "run", "--key", "k", "--", "cat", step.path+".done").ends(0, "")
 }

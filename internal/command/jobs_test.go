@@ -252,7 +252,7 @@ func testAnotherUsersRights(t *testing.T, script, warning string) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	run(t, locks, "break", "--yes", "job").ends(0, "revoked")
+	run(t, locks, "break", "--force", "--yes", "job").ends(0, "revoked")
 	eventually(t, "it warns", func() bool { return strings.Contains(live.String(), warning) })
 	select {
 	case <-s.done:
@@ -369,7 +369,7 @@ func TestWorkerOfAShell(t *testing.T) {
 		"told to end, with a trap": {func(t *testing.T, _ string, s *started) { signalTo(t, s.Process.Pid, unix.SIGTERM) }, 0},
 		"told to end":              {func(t *testing.T, _ string, s *started) { signalTo(t, s.Process.Pid, unix.SIGTERM) }, exitSignal + 15},
 		"taken away": {func(t *testing.T, work string, _ *started) {
-			run(t, filepath.Join(work, "locks"), "break", "--yes", "job").ends(0, "revoked")
+			run(t, filepath.Join(work, "locks"), "break", "--force", "--yes", "job").ends(0, "revoked")
 		}, exitLost},
 		"shell killed": {func(t *testing.T, work string, _ *started) {
 			pid, err := strconv.Atoi(exists(t, filepath.Join(work, "shell")))

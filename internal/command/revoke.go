@@ -80,8 +80,8 @@ type revocation struct {
 func (r *revocation) printStillLocked(doing string) {
 	key, left := r.held.Key, time.Until(r.expires)+r.locker.Capabilities().Expiry
 	message := fmt.Sprintf("%s is still locked: its lock is revoked, and it frees itself within %s%s; "+
-		"if the job has ended, break the lock now without --safe", display(key), shortBound(left), doing)
-	command := fmt.Sprintf("%s break --yes --token %d", ownName(), r.held.Token)
+		"if the job has ended, break the lock now with --force", display(key), shortBound(left), doing)
+	command := fmt.Sprintf("%s break --force --yes --token %d", ownName(), r.held.Token)
 	switch {
 	case maskURLs(key) != key:
 		printMessage("%s", message)

@@ -109,7 +109,7 @@ func (j *job) watchLocks(ctx context.Context, stop chan<- time.Duration) (expiri
 	}
 }
 
-// timeAfterLoss never reaches past the deadline. After --max-hold or break --safe, the key stays
+// timeAfterLoss never reaches past the deadline. After --max-hold or a safe break, the key stays
 // locked only until then.
 func (j *job) timeAfterLoss(lock *locker.Lock) time.Duration {
 	loss, _ := errors.AsType[*locker.LostError](lock.Err())

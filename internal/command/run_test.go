@@ -105,7 +105,7 @@ func TestTakenAway(t *testing.T) {
 	obedient := start(t, locks, "run", "--key", "job", "--ttl", "1h", "--on-lost", undo, "--", "sh", "-c", `sleep 100 & trap "exit 3" TERM; echo $$ >"$0"; wait`, file)
 	exists(t, file)
 	began := time.Now()
-	run(t, locks, "break", "--yes", "job").ends(0, "revoked: job (held by ")
+	run(t, locks, "break", "--force", "--yes", "job").ends(0, "revoked: job (held by ")
 	obedient.ends(76, "was lost: taken")
 	if took := time.Since(began); took > 20*time.Second {
 		t.Errorf("a command that ends at SIGTERM ended after %v", took)
@@ -120,7 +120,7 @@ func TestTakenAway(t *testing.T) {
 	stubborn := start(t, locks, "run", "--key", "job", "--ttl", "1h", "--grace", "500ms", "--", "sh", "-c", family, file)
 	pids := strings.Fields(exists(t, file))
 	began = time.Now()
-	run(t, locks, "break", "--yes", "job")
+	run(t, locks, "break", "--force", "--yes", "job")
 	stubborn.ends(76, "was lost: taken")
 	if took := time.Since(began); took < 500*time.Millisecond || took > 20*time.Second {
 		t.Errorf("a command that ignores SIGTERM ended after %v, with a grace of 500ms", took)

@@ -9,14 +9,14 @@ package command
 //
 // Then a job that must stop has ended before its key can pass on. There are two exceptions, in which
 // only the fencing token protects the resource. If the server frees a key early, as after a break
-// without --safe, the job still gets its grace period, up to the deadline. After a suspend of the machine,
+// with --force, the job still gets its grace period, up to the deadline. After a suspend of the machine,
 // it can run for resumeCheck. The table internal/test/safety/command.txt removes each condition.
 //
 // How long the job has (run.go, run_child.go):
 //
 //   - While renewals fail, the job gets SIGTERM one grace period before the deadline, or at its start
 //     if that is later. It gets SIGKILL when any of its locks expires. Checks: TestTimeLeftForTheJob.
-//   - After any other loss, including --max-hold and break --safe, the grace period ends at the
+//   - After any other loss, including --max-hold and a safe break, the grace period ends at the
 //     deadline at the latest. Checks: TestTimeLeftForTheJob.
 //   - Timers stop during a suspend. So the boot clock is read every resumeCheck, both for the valid
 //     locks and for the grace period after a loss. Checks: TestTimeLeftForTheJob.

@@ -55,7 +55,7 @@ func TestReaders(t *testing.T) {
 	run(t, locks, "show").ends(0, "2 readers")
 	run(t, locks, "show", "k").ends(0, "READERS  2\n")
 	run(t, locks, "show", "k", "--json").ends(0, `"readers": 2`)
-	run(t, locks, "break", "k", "--yes").ends(0, "revoked: k (reader")
+	run(t, locks, "break", "k", "--force", "--yes").ends(0, "revoked: k (reader")
 	for _, reader := range readers {
 		reader.ends(exitLost, "was lost")
 	}
@@ -68,7 +68,7 @@ func TestShowOnPostgres(t *testing.T) {
 	t.Parallel()
 	server := servertest.Postgres(t, servertest.PostgresOptions{Private: true})
 	run(t, "/unused", "show", "--url", server.URL, "k").ends(1, "k is free")
-	run(t, "/unused", "break", "--yes", "--url", server.URL, "k").ends(1, "")
+	run(t, "/unused", "break", "--force", "--yes", "--url", server.URL, "k").ends(1, "")
 	dsn := "user=postgres host=" + strings.Replace(server.Addr, ":", " port=", 1)
 	for _, url := range []string{dsn, `"` + server.URL + `" # production`} {
 		run(t, "/unused", "show", "--url", url, "k").ends(1, "k is free")

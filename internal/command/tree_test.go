@@ -68,7 +68,7 @@ func TestStepOutsideTheGroup(t *testing.T) {
 	}{
 		"SIGTERM": {func(t *testing.T, _ string, s *started) { signalTo(t, s.Process.Pid, syscall.SIGTERM) }, exitSignal + 15},
 		"SIGHUP":  {func(t *testing.T, _ string, s *started) { signalTo(t, s.Process.Pid, syscall.SIGHUP) }, exitSignal + 1},
-		"revoked": {func(t *testing.T, locks string, _ *started) { run(t, locks, "break", "--yes", "job") }, exitLost},
+		"revoked": {func(t *testing.T, locks string, _ *started) { run(t, locks, "break", "--force", "--yes", "job") }, exitLost},
 	} {
 		for escape, job := range escapes {
 			t.Run(how+"/"+escape, func(t *testing.T) {

@@ -137,11 +137,18 @@ func (j *job) hold(ctx context.Context, client *locker.Client) error {
 		endRelease = j.limitRelease(client.Locker())
 		return nil
 	}
-	var err error
-	if j.ticket != nil {
-		err = j.underTicket(ctx, client, work)
-	} else {
-		err = client.DoAll(ctx, j.keys(), work)
+	do := func(options ...locker.DoOption) error {
+		if j.ticket != nil {
+			return j.underTicket(ctx, client, work)
+		}
+		return client.DoAll(ctx, j.keys(), work, options...)
+	}
+	err := do()
+	if j.locks == nil && j.gaveUp(err) {
+		if longer := j.waitBeforeSkip(ctx, client); longer > 0 {
+			j.noWait, j.wait = false, longer
+			err = do(locker.WithWait(longer))
+		}
 	}
 	endWait()
 	endRelease()
@@ -153,7 +160,7 @@ func (j *job) hold(ctx context.Context, client *locker.Client) error {
 	case ctx.Err() != nil:
 		return context.Cause(ctx)
 	case j.locks == nil:
-		return j.notAcquired(ctx, client, err)
+		return j.notAcquired(err)
 	case j.succeeded: // the next run may skip the period, so a later loss must not undo the work
 		return j.exit.status
 	case j.exit.err != nil:
@@ -214,7 +221,7 @@ func (j *job) awaited(ctx context.Context, l locker.Locker) string {
 }
 
 // notAcquired reports a conflict. It returns any other error, such as an outage during the wait.
-func (j *job) notAcquired(ctx context.Context, client *locker.Client, err error) error {
+func (j *job) notAcquired(err error) error {
 	if e, ok := errors.AsType[*locker.Error](err); ok && e.Op == "do" { // DoAll refused its arguments
 		return usageError{e.Err}
 	}
@@ -222,18 +229,21 @@ func (j *job) notAcquired(ctx context.Context, client *locker.Client, err error)
 		printMessage("%s; %s was not started", ticketEnded(*j.ticket), j.program())
 		return exitError(exitLost)
 	}
-	gaveUp := j.noWait || errors.Is(err, errStepRuns) || j.wait > 0 && errors.Is(err, context.DeadlineExceeded)
-	if !gaveUp || !errors.Is(err, locker.ErrHeld) {
+	if !j.gaveUp(err) {
 		return err
 	}
 	held, _ := errors.AsType[*locker.HeldError](err)
 	held = cmp.Or(held, &locker.HeldError{Key: j.key})
 	if j.heldCode != exitOK {
 		printMessage("%s; %s was not started", j.conflict(held), j.program())
-	} else if j.periodic {
-		j.warnIfPeriodAtRisk(ctx, client, held)
 	}
 	return exitError(j.heldCode)
+}
+
+// gaveUp reports whether err means that the lock was held for as long as the run would wait.
+func (j *job) gaveUp(err error) bool {
+	waitEnded := j.noWait || errors.Is(err, errStepRuns) || j.wait > 0 && errors.Is(err, context.DeadlineExceeded)
+	return waitEnded && errors.Is(err, locker.ErrHeld)
 }
 
 func (j *job) conflict(held *locker.HeldError) string {

@@ -63,6 +63,9 @@ variables, which are empty if unknown:
   LOCKER_PREVIOUS_TOKEN     its token
   LOCKER_PREVIOUS_OUTCOME   "succeeded", "failed" or "vanished"
 
+With -E 0, a period that has not succeeded is skipped only after a wait of
+one --ttl, even with --no-wait, because the holder may have died.
+
 --recover needs /bin/sh. If the script fails, COMMAND does not start, and
 locker exits with its code.
 

@@ -61,6 +61,13 @@ func (j *job) run(ctx context.Context, t target) error {
 			return err
 		}
 	}
+	if !j.noWait && j.wait == 0 && j.ticket == nil && j.permits == 1 {
+		stop := j.handleSignals(func(err error) { os.Exit(exitCode(err)) })
+		err := checkNested(ctx, l, j.keys(), j.shared)
+		if stop(); err != nil {
+			return err
+		}
+	}
 	client, err := locker.New(l, j.clientOptions(logger, wait)...)
 	if err != nil {
 		return usageError{err}
@@ -285,8 +292,10 @@ func (j *job) compensate(key string, token uint64, reason, cause string) {
 // enclosing record, so that its command can save that job's checkpoints.
 func (j *job) environment() []string {
 	var tokens []string
+	held := os.Getenv(heldVariable)
 	for _, lock := range j.locks {
 		tokens = append(tokens, strconv.FormatUint(lock.Token(), 10))
+		held += grantEntry(lock.Key(), lock.Token(), j.label())
 	}
 	own := map[string]string{
 		"LOCKER_KEY":    j.locks[0].Key(),
@@ -294,6 +303,7 @@ func (j *job) environment() []string {
 		"LOCKER_TOKEN":  tokens[0],
 		"LOCKER_TOKENS": strings.Join(tokens, " "),
 		"LOCKER_TTL":    j.ttl.String(),
+		heldVariable:    held,
 	}
 	maps.Copy(own, j.recordEnv)
 	env := slices.DeleteFunc(os.Environ(), func(v string) bool {

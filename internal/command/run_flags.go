@@ -72,6 +72,9 @@ locker exits with its code.
 Without --wait, locker waits for the lock indefinitely, but gives up if the
 server is unavailable. Other clients can read the key, so keep secrets out.
 
+If a job runs locker on a key that its own run holds, the inner one exits
+with 64, unless it has --wait or --no-wait. LOCKER_HELD lists those keys.
+
 Examples:
   # One at a time on this host.
   locker run --url file: --key report -- ./report.sh

@@ -125,6 +125,8 @@ func reportTrouble(err error) {
 		printMessage("cannot suspend the command: part of it runs as another user and would outlive the lock")
 	case errors.Is(err, supervise.ErrNoTerminal):
 		printMessage("the command needs the terminal, but no shell can bring it to the foreground; add </dev/null")
+	case errors.As(err, new(supervise.StepError)):
+		printMessage("keeping the lock: the command has exited, but %v; to leave a daemon running, start it with setsid", err)
 	default:
 		warn("%v and cannot be stopped, even if the lock is lost; run locker as that user, for example with sudo and Defaults env_keep += LOCKER_URL in sudoers", err)
 	}

@@ -20,6 +20,7 @@ import (
 )
 
 const runHelp = `Waits for the lock, renews it while COMMAND runs, and then releases it.
+The lock also covers COMMAND's background steps. Start a daemon with setsid.
 COMMAND gets locker's standard streams, terminal and signals, and these
 environment variables:
 

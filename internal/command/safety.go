@@ -27,13 +27,16 @@ package command
 //     processes. Checks: TestKillIsNeverPostponed, TestKillDoesNotWaitForAScan.
 //   - The locks are released only after Run has returned. After a signal or a loss, Run returns only
 //     when no process is left. On Linux it adopts orphans, so that it finds those that have left the
-//     group. Elsewhere it awaits the group. A leader that exits with 0 after SIGHUP or SIGINT has
-//     outlived the signal, as under nohup, and its processes run on. So do those of one that traps the
-//     terminal's Ctrl-C, unless it exits with 130. Checks: TestStepCleansUpUnderTheLock,
-//     TestNothingOutlivesAnEndedJob, TestGroupIsAwaitedWithoutProc, TestTrappedCtrlC.
+//     group. Elsewhere it awaits the group. Checks: TestStepCleansUpUnderTheLock,
+//     TestNothingOutlivesAnEndedJob, TestGroupIsAwaitedWithoutProc.
+//   - After a normal exit, Run returns only when nothing runs in the leader's group. A leader that exits
+//     with 0 after SIGHUP or SIGINT has outlived the signal, as under nohup, so that is a normal exit. So
+//     is that of one that traps the terminal's Ctrl-C, unless it exits with 130.
+//     Checks: TestBackgroundStepKeepsTheLock, TestTrappedCtrlC.
 //   - Ctrl-Z stops the whole job before it stops locker, and scans until it finds no new process.
 //     Afterwards the job continues only if its locks are valid, or for what is left of a grace period.
 //     Checks: TestStepIsSuspended, TestSweepRepeats, TestOnlyAValidJobIsResumed.
 //   - If locker dies, the watchdog kills the job's group and every process with its mark. On Linux the
 //     kernel kills the leader, also before the watchdog has started, unless the leader has changed its
-//     user: that clears the parent-death signal. Checks: TestStepAfterLockerIsKilled, TestKilledYoung.
+//     user: that clears the parent-death signal. Checks: TestStepAfterLockerIsKilled,
+//     TestStepUnderSuAfterLockerIsKilled, TestKilledYoung.

@@ -150,7 +150,7 @@ func TestTerminal(t *testing.T) {
 // A script's background worker ignores Ctrl-C, and locker does not get it.
 func TestTrappedCtrlC(t *testing.T) {
 	t.Parallel()
-	for code, wantRunning := range map[int]bool{130: false, 1: true, 0: true} {
+	for code, want := range map[int]int{130: 130, 1: 1, 0: 130} {
 		t.Run(strconv.Itoa(code), func(t *testing.T) {
 			t.Parallel()
 			worker := step{T: t, path: filepath.Join(t.TempDir(), "worker")}
@@ -159,8 +159,13 @@ func TestTrappedCtrlC(t *testing.T) {
 			worker.pid = exists(t, worker.path)
 			defer worker.kill()
 			x.types("\x03")
-			if got := x.code(); got != code || worker.runs() != wantRunning {
-				t.Errorf("exit code %d, and the worker still runs = %t", got, worker.runs())
+			if code != 130 { // locker takes that for a normal exit, and waits for the worker
+				x.expect("setsid")
+				x.types("\x03")
+			}
+			eventually(t, "the worker has ended", func() bool { return !worker.runs() })
+			if got := x.code(); got != want {
+				t.Errorf("exit code %d, want %d", got, want)
 			}
 		})
 	}
@@ -168,7 +173,7 @@ func TestTrappedCtrlC(t *testing.T) {
 
 func TestCode130WithoutATerminal(t *testing.T) {
 	t.Parallel()
-	s, worker := startStep(t, lockFolder(t), `sh "$0" & until [ -s "$0.pid" ]; do sleep 0.01; done; exit 130`, "exit")
+	s, worker := startStep(t, lockFolder(t), `setsid sh "$0" & until [ -s "$0.pid" ]; do sleep 0.01; done; exit 130`, "exit")
 	defer worker.kill()
 	if s.ends(130, ""); !worker.runs() {
 		t.Error("the worker was stopped, although nobody could have typed Ctrl-C")

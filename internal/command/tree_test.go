@@ -176,6 +176,18 @@ func TestStepAfterLockerIsKilled(t *testing.T) {
 	}
 }
 
+// su resets the limit that marks the job's processes, and starts a new session.
+func TestStepUnderSuAfterLockerIsKilled(t *testing.T) {
+	needsLinuxSupervisor(t)
+	t.Parallel()
+	const likeSu = `prlimit --locks=unlimited: setsid -w sh "$0"; :`
+	s, step := startStep(t, lockFolder(t), likeSu, "")
+	defer step.kill()
+	guarded(t, s.Process.Pid)
+	signalTo(t, s.Process.Pid, syscall.SIGKILL)
+	dead(t, step.pid)
+}
+
 func parentOf(t *testing.T, pid string) int {
 	t.Helper()
 	stat, _ := os.ReadFile("/proc/" + pid + "/stat")
@@ -187,10 +199,10 @@ func parentOf(t *testing.T, pid string) int {
 	return parent
 }
 
-func TestStepContinuesAfterNormalExit(t *testing.T) {
+func TestDaemonContinuesAfterNormalExit(t *testing.T) {
 	t.Parallel()
 	const afterHangUp = `trap 'setsid sh "$0" & sleep 0.1; exit 0' HUP; kill -HUP $PPID; while :; do sleep 0.02; done`
-	for _, job := range []string{`sh "$0" &`, `setsid sh "$0" & sleep 0.1; exit 3`, afterHangUp} {
+	for _, job := range []string{`setsid sh "$0" &`, `setsid sh "$0" & sleep 0.1; exit 3`, afterHangUp} {
 		s, step := startStep(t, lockFolder(t), job, "exit")
 		s.code()
 		time.Sleep(200 * time.Millisecond) // for a watchdog that wrongly fires

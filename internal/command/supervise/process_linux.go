@@ -6,6 +6,7 @@ import (
 	"bytes"
 	"errors"
 	"os"
+	"slices"
 	"strconv"
 	"strings"
 	"sync"
@@ -50,6 +51,10 @@ func listProcesses() (all []process) {
 		}
 	}
 	return all
+}
+
+func listGroup(group int) []process {
+	return slices.DeleteFunc(listProcesses(), func(p process) bool { return p.group != group })
 }
 
 // readProcess parses /proc/PID/stat, which starts with "PID (NAME)". See proc_pid_stat(5).

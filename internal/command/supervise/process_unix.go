@@ -32,6 +32,20 @@ const (
 
 func (p process) ignores(s syscall.Signal) bool { return p.ignored&(1<<(s-1)) != 0 }
 
+// current returns p as it is now, or false if it has exited. Where processes cannot be read, p counts
+// as unchanged while its number is in its group.
+func (p process) current() (_ process, runs bool) {
+	if p.pid == 0 { // to Getpgid, that is this process
+		return p, false
+	}
+	if !canListProcesses() {
+		group, err := unix.Getpgid(p.pid)
+		return p, err == nil && group == p.group && p.state != stateZombie
+	}
+	now, ok := readProcess(p.pid)
+	return now, ok && now.processID == p.processID && now.state != stateZombie
+}
+
 // isForeign reports whether p is alive and may not be signaled, like a command under sudo.
 func (p process) isForeign() bool {
 	return p.state != stateZombie && errors.Is(unix.Kill(p.pid, 0), unix.EPERM)

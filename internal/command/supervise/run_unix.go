@@ -36,13 +36,18 @@ type job struct {
 	kill      <-chan time.Time // fires at killAt
 	killedAt  time.Time        // of the first SIGKILL to the whole job; zero until then
 
+	leftAt   time.Time // when the leader exited of its own accord; zero until then
+	cutShort bool      // a termination signal has ended the steps that it left behind
+
 	paused          bool // a SIGTSTP was forwarded
 	hungUp          bool // see hangUp
 	reportedForeign bool
+	reportedStep    bool
 }
 
-// Run starts the job and waits for its leader. If the leader exits of its own accord, the processes
-// that it leaves behind continue. Otherwise Run ends them, and returns only when they are gone.
+// Run starts the job and waits for its leader. If the leader exits of its own accord, Run waits for
+// the rest of its group, and other processes continue. Otherwise Run ends them all, and returns only
+// when they are gone.
 // If the calling process dies, a watchdog kills the job.
 func Run(cmd Command) (Exit, error) {
 	runtime.LockOSThread() // the parent-death signal fires when the thread that forked ends
@@ -58,9 +63,12 @@ func Run(cmd Command) (Exit, error) {
 	if j.endedByCtrlC(status) {
 		exit.Interrupt = unix.SIGINT
 	}
-	if status.Signaled() {
+	switch {
+	case status.Signaled():
 		exit.Signal = status.Signal()
-	} else {
+	case j.cutShort && status.ExitStatus() == 0:
+		exit.Signal = j.interrupt
+	default:
 		exit.Code = status.ExitStatus()
 	}
 	exit.HadTerminal = j.tty.take()
@@ -86,7 +94,7 @@ func (j *job) start() error {
 	return j.tree.start(j.Path, j.Args, &syscall.ProcAttr{Env: j.Env, Files: []uintptr{0, 1, 2}, Sys: attributes})
 }
 
-// maxPoll is the longest interval at which a job that is ending is checked for processes.
+// maxPoll is the longest interval at which a job that is ending, or has no leader, is checked for processes.
 const maxPoll = 100 * time.Millisecond
 
 // supervise handles events until the job is over, and returns the leader's status.
@@ -118,11 +126,12 @@ func (j *job) supervise() (unix.WaitStatus, error) {
 			}
 			if j.leaderExited(last.status); !j.ending {
 				j.tree.resume() // nobody else would resume what was stopped with the leader
-				return last.status, last.err
+				j.tty.take()    // background steps ignore Ctrl-C, so locker must get it
+				j.leftAt = time.Now()
 			}
 			j.tree.leaderless, poll = true, time.NewTimer(0).C
 		case <-poll:
-			if j.windDown() {
+			if j.isOver() {
 				return last.status, last.err
 			}
 			pause = min(2*pause, maxPoll)
@@ -191,12 +200,17 @@ func watchLeader(leader int, changes chan<- change) {
 }
 
 func (j *job) forward(s syscall.Signal) {
-	switch s {
-	case unix.SIGPIPE: // the job gets its own
-	case unix.SIGTSTP:
+	switch {
+	case s == unix.SIGPIPE: // the job gets its own
+	case s == unix.SIGTSTP && j.awaitsSteps(): // no leader is left that would stop
+		j.suspend(s)
+	case s == unix.SIGTSTP:
 		j.paused = true
 		j.tree.signalGroup(s)
-	case unix.SIGTERM:
+	case isTermination(s) && j.awaitsSteps(): // they ignore SIGINT, and often SIGHUP
+		j.cutShort = true
+		j.terminate(0)
+	case s == unix.SIGTERM:
 		j.terminate(0)
 	default:
 		if isTermination(s) {
@@ -291,10 +305,25 @@ func (j *job) leaderExited(status unix.WaitStatus) {
 	}
 }
 
+// isOver reports whether Run may return, after the leader has exited.
+func (j *job) isOver() bool {
+	reapChildren()
+	if j.ending {
+		return j.windDown()
+	}
+	if j.tree.hasSteps() {
+		j.reportStep()
+		return false
+	}
+	if !j.Valid() {
+		j.killAll()
+	}
+	return !j.ending
+}
+
 // windDown reports whether an ending job is gone. A shell dies at once, but its workers may need
 // time to clean up. What remains after them has ignored the signal or started later, and is killed.
 func (j *job) windDown() (gone bool) {
-	reapChildren()
 	if !canListProcesses() {
 		return j.windDownGroup()
 	}

@@ -37,15 +37,15 @@ type Command struct {
 	// the leader leaves behind is killed, at the latest when the time from Stop or Grace is up.
 	Valid func() bool
 
-	// Report receives [ErrCannotSuspend], [ErrNoTerminal], [ForeignError] and [ErrForeignGroup] while
-	// the job runs.
+	// Report receives [ErrCannotSuspend], [ErrNoTerminal], [ForeignError], [ErrForeignGroup] and
+	// [StepError] while the job runs.
 	Report func(error)
 }
 
 // Exit describes how a job's leader ended.
 type Exit struct {
 	Code        int            // if Signal is 0
-	Signal      syscall.Signal // that killed it
+	Signal      syscall.Signal // that killed it, or that ended its steps after it had exited with 0
 	HadTerminal bool           // so the caller's process group got no signals from the terminal
 	Interrupt   syscall.Signal // with which a user or a supervisor asked for the end, or 0
 }
@@ -70,4 +70,18 @@ type ForeignError struct {
 
 func (e ForeignError) Error() string {
 	return fmt.Sprintf("process %d (%s) runs as another user", e.PID, e.Name)
+}
+
+// StepError reports that the leader has exited, and that [Run] waits for the rest of its group.
+type StepError struct {
+	Group int
+	PID   int // of one process in it, or 0 if they cannot be listed
+	Name  string
+}
+
+func (e StepError) Error() string {
+	if e.PID == 0 {
+		return fmt.Sprintf("process group %d is still running", e.Group)
+	}
+	return fmt.Sprintf("process %d (%s) is still running", e.PID, e.Name)
 }

@@ -3,6 +3,7 @@
 package supervise
 
 import (
+	"fmt"
 	"os"
 	"slices"
 	"sync/atomic"
@@ -24,6 +25,7 @@ type tree struct {
 	mark       mark
 	strangers  []processID // descendants from before the job, as after "tee log & exec locker"
 	frozen     []processID // stopped by freeze
+	step       process     // one that the leader has left in its group; see hasSteps
 	watchdog   *watchdog
 
 	known atomic.Pointer[[]process] // the members at the latest scan; see killKnown
@@ -42,6 +44,9 @@ func newTree() *tree {
 func (t *tree) start(path string, args []string, attributes *syscall.ProcAttr) (err error) {
 	dieWithParent(attributes.Sys)
 	defer t.mark.apply()()
+	if t.mark != 0 {
+		attributes.Env = append(slices.Clip(attributes.Env), fmt.Sprintf("%s%d=1", markVariable, t.mark))
+	}
 	// os.StartProcess would first fork an extra process to probe for pidfd support.
 	t.leader, _, err = syscall.StartProcess(path, args, attributes)
 	if err != nil {
@@ -98,6 +103,9 @@ func (t *tree) members() (found []process) {
 // killKnown kills the members that the latest scan has found, and the leader's group if one of them is
 // still in it. It needs no scan, and is the only method that another goroutine may call.
 func (t *tree) killKnown() {
+	if !canListProcesses() {
+		_ = unix.Kill(-t.leader, unix.SIGKILL)
+	}
 	for _, p := range *t.known.Load() {
 		now, ok := readProcess(p.pid)
 		if !ok || now.processID != p.processID { // its number may have been reused

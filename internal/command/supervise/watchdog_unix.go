@@ -23,21 +23,29 @@ type watchdog struct {
 // watchdogDelay spares short commands the cost of starting a shell.
 const watchdogDelay = 20 * time.Millisecond
 
+// markVariable, followed by the mark, names a variable in the job's environment. It identifies the
+// processes under su and runuser, which reset limits. Each of several nested jobs has its own.
+const markVariable = "LOCKER_JOB_"
+
 // watchdogScript kills the process group $0, and then the processes with the mark $1 until it finds
-// no new one.
+// no new one. Environments come second, because reading that of a stuck process can block.
 const watchdogScript = `trap "" HUP INT QUIT TERM TSTP TTIN TTOU USR1 USR2 ALRM PIPE
 read -r word
 kill -s KILL -- "-$0"
 [ "$1" != 0 ] && cd /proc || exit
-seen= more=1
-while [ "$more" ]; do
-	more=
-	for file in $(grep -ls "^Max file locks  *$1 " [0-9]*/limits); do
+sweep() {
+	for file in $(grep -ls "$1" [0-9]*/"$2"); do
 		pid=${file%/*}
 		case "$seen " in *" $pid "*) continue ;; esac
 		seen="$seen $pid"
 		kill -s KILL "$pid" && more=1
 	done
+}
+seen= more=1
+while [ "$more" ]; do
+	more=
+	sweep "^Max file locks  *$1 " limits
+	sweep "` + markVariable + `$1=" environ
 done`
 
 // newWatchdog returns nil if the shell cannot be started.

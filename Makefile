@@ -83,7 +83,7 @@ ALONE := ./redisbackend ./sqlbackend ./internal/test/compat ./internal/test/rout
 import_paths = $(patsubst ./%,github.com/locker/locker/%,$(1))
 WAITING = $(filter-out $(call import_paths,$(FAKE_CLOCK) $(ALONE)),$(TIERED))
 # The command's tests of signals and terminals run again with the supervisor that macOS gets.
-SIGNAL_FILES := $(patsubst %,internal/command/%_test.go,background group jobs run suspend terminal tree)
+SIGNAL_FILES := $(patsubst %,internal/command/%_test.go,background group jobs run suspend terminal tree workers)
 SIGNAL_TESTS = TestStoppedJobIsUnfinished|$(shell grep -ho '^func Test[A-Za-z0-9]*' $(SIGNAL_FILES) | cut -d ' ' -f 2 | paste -sd '|' -)
 
 # The nightly workflow has a job for each part.

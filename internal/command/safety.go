@@ -27,7 +27,7 @@ package command
 //     processes. Checks: TestKillIsNeverPostponed, TestKillDoesNotWaitForAScan.
 //   - The locks are released only after Run has returned. After a signal or a loss, Run returns only
 //     when no process is left. On Linux it adopts orphans, so that it finds those that have left the
-//     group. Elsewhere it awaits the group. Checks: TestStepCleansUpUnderTheLock,
+//     group. Elsewhere it awaits the group. Checks: TestStepOutsideTheGroup,
 //     TestNothingOutlivesAnEndedJob, TestGroupIsAwaitedWithoutProc.
 //   - After a normal exit, Run returns only when nothing runs in the leader's group. A leader that exits
 //     with 0 after SIGHUP or SIGINT has outlived the signal, as under nohup, so that is a normal exit. So

@@ -6,6 +6,7 @@ import (
 	"bytes"
 	"errors"
 	"os"
+	"path/filepath"
 	"slices"
 	"strconv"
 	"strings"
@@ -72,4 +73,11 @@ func readProcess(pid int) (p process, ok bool) {
 	p.started, _ = strconv.ParseUint(fields[started], 10, 64)
 	p.ignored, _ = strconv.ParseUint(fields[ignored], 10, 64)
 	return p, true
+}
+
+// program returns the name under which p was started. For a script, that is its interpreter's.
+func (p process) program() string {
+	args, _ := os.ReadFile("/proc/" + strconv.Itoa(p.pid) + "/cmdline")
+	first, _, _ := strings.Cut(string(args), "\x00")
+	return filepath.Base(first)
 }

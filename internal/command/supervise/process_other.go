@@ -22,6 +22,8 @@ func canListProcesses() bool             { return false }
 func listProcesses() []process           { return nil }
 func readProcess(int) (process, bool)    { return process{}, false }
 
+func (p process) program() string { return p.name }
+
 type mark uint64
 
 func newMark() mark                       { return 0 }

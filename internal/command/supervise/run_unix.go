@@ -31,6 +31,7 @@ type job struct {
 	reached   []process          // the job's processes at that time, unless it was SIGTERM
 	ending    bool               // the job was asked to exit or was killed, so nothing may be left behind
 	exiting   map[processID]bool // the processes that were asked to exit and did not ignore it
+	spared    []worker           // those that a forwarded SIGTERM has yet to reach, parents first
 	stopped   bool               // Stop has received a value
 	killAt    time.Time
 	kill      <-chan time.Time // fires at killAt
@@ -105,7 +106,7 @@ func (j *job) supervise() (unix.WaitStatus, error) {
 	defer endRelay()
 	var (
 		last          change
-		poll          <-chan time.Time // set once the leader has exited
+		poll          <-chan time.Time // set once the leader has exited, or a worker is spared
 		pause         = time.Millisecond
 		startWatchdog = time.NewTimer(watchdogDelay).C
 	)
@@ -115,6 +116,9 @@ func (j *job) supervise() (unix.WaitStatus, error) {
 			j.tree.startWatchdog()
 		case s := <-j.Signals.queue:
 			j.forward(s.(syscall.Signal))
+			if len(j.spared) > 0 {
+				poll = time.NewTimer(0).C
+			}
 		case left := <-stops:
 			j.stop(left)
 		case <-j.kill:
@@ -129,9 +133,12 @@ func (j *job) supervise() (unix.WaitStatus, error) {
 				j.tty.take()    // background steps ignore Ctrl-C, so locker must get it
 				j.leftAt = time.Now()
 			}
-			j.tree.leaderless, poll = true, time.NewTimer(0).C
+			j.tree.leaderless = true
+			pause, poll = time.Millisecond, time.NewTimer(0).C
 		case <-poll:
-			if j.isOver() {
+			if !j.tree.leaderless {
+				j.terminateOrphans()
+			} else if j.isOver() {
 				return last.status, last.err
 			}
 			pause = min(2*pause, maxPoll)
@@ -209,9 +216,9 @@ func (j *job) forward(s syscall.Signal) {
 		j.tree.signalGroup(s)
 	case isTermination(s) && j.awaitsSteps(): // they ignore SIGINT, and often SIGHUP
 		j.cutShort = true
-		j.terminate(0)
+		j.forwardSIGTERM()
 	case s == unix.SIGTERM:
-		j.terminate(0)
+		j.forwardSIGTERM()
 	default:
 		if isTermination(s) {
 			j.reached = j.tree.members()
@@ -260,6 +267,7 @@ func (j *job) killAll() {
 // started after it are not expected to exit.
 func (j *job) terminate(had syscall.Signal) {
 	j.ending = true
+	j.spared = nil
 	members := j.tree.members() // before the signal, because a handler may go on to ignore it
 	if had == 0 {
 		j.tree.signalGroup(unix.SIGTERM) // first, or a script would see its step end and start the next
@@ -324,10 +332,11 @@ func (j *job) isOver() bool {
 // windDown reports whether an ending job is gone. A shell dies at once, but its workers may need
 // time to clean up. What remains after them has ignored the signal or started later, and is killed.
 func (j *job) windDown() (gone bool) {
+	members := j.tree.members()
+	j.terminateOrphans() // after the scan, or Grace could start for a worker that is about to be asked
 	if !canListProcesses() {
 		return j.windDownGroup()
 	}
-	members := j.tree.members()
 	switch {
 	case slices.ContainsFunc(members, func(p process) bool { return j.exiting[p.processID] && p.state != stateZombie }):
 		j.tree.signal(members, unix.SIGCONT) // a stopped process cannot exit

@@ -21,10 +21,12 @@ type Command struct {
 	Path      string
 	Args, Env []string
 
-	// Signals are forwarded to the job. SIGTERM goes to all of it, the others to the leader's group.
+	// Signals are forwarded to the job. SIGTERM goes to the leader, to orphans and to the children of
+	// a shell that gets it, and to any other process once its parent has exited. The other signals go
+	// to the leader's group.
 	Signals Signals
 
-	// Stop receives the time that the job has left. The job gets SIGTERM at once, and SIGKILL when
+	// Stop receives the time that the job has left. All of it gets SIGTERM at once, and SIGKILL when
 	// the time is up. Zero sends only SIGKILL. A later value can only shorten the time.
 	Stop <-chan time.Duration
 

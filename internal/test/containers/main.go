@@ -42,7 +42,7 @@ func run(args []string) error {
 // onceOrphaned calls end when the parent process exits, because go run and go test do not forward
 // SIGTERM.
 func onceOrphaned(end func()) {
-	for parent := os.Getppid(); os.Getppid() == parent; time.Sleep(time.Second) {
+	for parent := os.Getppid(); os.Getppid() == parent; time.Sleep(time.Second) { //nolint:forbidigo // it ends with the process
 	}
 	end()
 }

@@ -5,6 +5,8 @@ import (
 	"errors"
 	"time"
 
+	"github.com/google/uuid"
+
 	"github.com/locker/locker/internal/pace"
 )
 
@@ -15,8 +17,7 @@ import (
 // In [Client.DoAll], d counts from the start of the work. Zero means no minimum.
 //
 // If d outlasts the lease, Release asks the server to extend the lease to the end of d. If the backend
-// cannot do that, or a renewal has failed, the Client keeps renewing the lock, and
-// [Client.Shutdown] waits for the renewals.
+// cannot do that, the Client keeps renewing the lock, and [Client.Shutdown] waits for the renewals.
 //
 // After Close or the end of the process, the server keeps the lock until its last lease expires, so
 // choose a TTL that is not much longer than d. Backends with [EarlyFreeDisconnect] free the lock when
@@ -38,9 +39,9 @@ func (l *Lock) keepFor(ctx context.Context, minHold time.Duration, renewalsStopp
 		return false
 	}
 	until := now.Mono.Add(rest)
-	if l.expiresBefore(until) && l.canUseLongLease(renewalsStopped) {
-		ttl := min(max(rest, MinTTL), MaxTTL)
-		_ = l.prolong(ctx, ttl) // if the backend refuses, renew instead
+	// On a backend that frees a lock with its connection, Close would have to wait for a long lease.
+	if l.expiresBefore(until) && renewalsStopped && !l.client.freesOnDisconnect() {
+		l.lengthenLease(ctx, min(max(rest, MinTTL), MaxTTL))
 	}
 	l.mu.Lock()
 	l.leaveQueue()
@@ -58,14 +59,29 @@ func (l *Lock) keepFor(ctx context.Context, minHold time.Duration, renewalsStopp
 
 func (l *Lock) expiresBefore(t time.Time) bool { return l.expiry().Before(t) }
 
-// canUseLongLease reports whether one long lease can cover the rest of the minimum hold.
-func (l *Lock) canUseLongLease(renewalsStopped bool) bool {
-	// An earlier renewal could arrive after the long lease was granted, and shorten it to one TTL.
-	// Once renewals have stopped, nothing writes l.renewals.
-	if !renewalsStopped || l.renewals.inDoubt {
-		return false
+// lengthenLease tries to cover the rest of the minimum hold with one lease, which outlives the process.
+// The lock's renewals have stopped, so nothing writes l.renewals.
+func (l *Lock) lengthenLease(ctx context.Context, ttl time.Duration) {
+	// A renewal in doubt could arrive after the long lease was granted, and shorten it to one TTL.
+	if !l.renewals.inDoubt && l.prolong(ctx, ttl) == nil {
+		return
 	}
-	return !l.client.freesOnDisconnect() // Close would have to wait for the whole lease
+	// No earlier renewal reaches a lease with another ID. On etcd, only a new lease can have a longer TTL.
+	transferer := l.client.transferer()
+	if transferer == nil {
+		return
+	}
+	to := Request{Key: l.Key(), ID: uuid.NewString(), TTL: ttl, Holder: l.Holder(), NoWait: true, NoExtend: true}
+	_ = repeatTransfer(ctx, l.settings.newAttempts(0, 0), func(ctx context.Context) error { // if it fails, the caller renews
+		lease, err := transferer.Transfer(ctx, l.lease, to)
+		if err == nil {
+			l.mu.Lock()
+			defer l.mu.Unlock()
+			l.lease.ID = lease.ID
+			l.updateLease(lease)
+		}
+		return err
+	})
 }
 
 // renewUntil renews a released lock until its lease reaches the given time, the lease is lost, or the
@@ -122,7 +138,7 @@ func (l *Lock) releaseAt(at time.Time) {
 	}
 }
 
-// leaveToServer cancels the scheduled release of a lock in stateMinHold and lets the lease expire, so
+// leaveToServer cancels the scheduled release of a lock in stateMinHold or stateLost, and lets the lease expire, so
 // that Close need not wait. It does nothing if the release is due, or if closing the connection would
 // free the lock. The caller holds l.mu.
 func (l *Lock) leaveToServer() {

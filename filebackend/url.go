@@ -40,8 +40,6 @@ func checkURL(u *url.URL) error {
 			urlparam.Quote(query, first))
 	case u.RawQuery != "" || u.ForceQuery:
 		return errors.New("unexpected ? in the URL; write it as %3F in a path")
-	case u.Fragment != "":
-		return errors.New("unexpected # in the URL; write it as %23 in a path")
 	case strings.HasPrefix(u.Host+u.Opaque, "~"):
 		return errors.New("~ is not expanded in a URL; give the full path, " + example)
 	case !local || u.User != nil:

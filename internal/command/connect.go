@@ -48,11 +48,7 @@ func parseTarget(raw string) (target, error) {
 		return target{}, &locker.Error{Op: "open", Err: err}
 	}
 	for _, warning := range warnings {
-		if lockurl.IsUrgent(warning) {
-			warn("%s", warning)
-		} else {
-			advise("%s", warning)
-		}
+		advise("%s", warning)
 	}
 	return target{raw, parsed}, nil
 }

@@ -12,14 +12,15 @@ var everyScheme = strings.Fields(`redis rediss valkey valkeys redis+sentinel red
 	rediss+cluster redlock redlocks redis+unix etcd etcds postgres postgresql postgres+table postgresql+table
 	mysql mariadb kubernetes s3 file mem other`)
 
-// wantWarning checks that raw is accepted with one warning that contains want, or none if want is empty.
-func wantWarning(t *testing.T, raw, want string) {
+// wantRefusal checks that raw is refused with an error that contains want. If want is empty, raw must be
+// accepted without a warning.
+func wantRefusal(t *testing.T, raw, want string) {
 	t.Helper()
 	_, warnings, err := lockurl.Parse(raw, everyScheme)
-	matches := len(warnings) == 1 && want != "" && strings.Contains(warnings[0], want)
-	silent := len(warnings) == 0 && want == ""
-	if err != nil || !matches && !silent {
-		t.Errorf("Parse(%q) returned %q and %v, want the warning %q", raw, warnings, err, want)
+	matches := err != nil && want != "" && strings.Contains(err.Error(), want)
+	silent := err == nil && want == "" && len(warnings) == 0
+	if !matches && !silent {
+		t.Errorf("Parse(%q) returned %q and %v, want the error %q", raw, warnings, err, want)
 	}
 }
 
@@ -41,15 +42,15 @@ func TestSecondQuestionMark(t *testing.T) {
 	} {
 		for _, scheme := range everyScheme {
 			raw := scheme + "://u:a%3Fb=c@h/0" + query
-			wantWarning(t, raw, want)
-			if u, _, err := lockurl.Parse(raw, everyScheme); err != nil || u.String() != raw {
+			wantRefusal(t, raw, want)
+			if u, _, err := lockurl.Parse(raw, everyScheme); err == nil && u.String() != raw {
 				t.Errorf("Parse(%q) = %v, %v; want the same URL", raw, u, err)
 			}
 		}
 	}
-	wantWarning(t, "postgres://%2Frun/db?schema=public?table=a", "second ?")
-	wantWarning(t, "postgres://%2Frun/db?schema=public%3Ftable=a", "")
-	wantWarning(t, "redis://h?db=1#a?b=c", "%23")
+	wantRefusal(t, "postgres://%2Frun/db?schema=public?table=a", "second ?")
+	wantRefusal(t, "postgres://%2Frun/db?schema=public%3Ftable=a", "")
+	wantRefusal(t, "redis://h?db=1#a?b=c", "%23")
 }
 
 func TestQuotesInANamespace(t *testing.T) {
@@ -61,13 +62,13 @@ func TestQuotesInANamespace(t *testing.T) {
 	} {
 		for _, name := range names {
 			for _, start := range slices.Concat(prefixes, paths) {
-				wantWarning(t, start+name, want)
+				wantRefusal(t, start+name, want)
 			}
 		}
 	}
-	wantWarning(t, "etcd://h/app”?dial_timeout=5", "stray quote")
-	wantWarning(t, `redis://h?prefix="app:"&db=1`, "stray quote")
-	wantWarning(t, `host=h prefix="app:"`, "stray quote")
+	wantRefusal(t, "etcd://h/app”?dial_timeout=5", "stray quote")
+	wantRefusal(t, `redis://h?prefix="app:"&db=1`, "stray quote")
+	wantRefusal(t, `host=h prefix="app:"`, "stray quote")
 }
 
 func TestQuotesThatBelongToAValue(t *testing.T) {
@@ -80,6 +81,41 @@ func TestQuotesThatBelongToAValue(t *testing.T) {
 		"mysql://h/db?time_zone='%2B00:00'&sql_mode='TRADITIONAL'",
 		`mysql://h/db?ssl={"rejectUnauthorized":true}`,
 	} {
-		wantWarning(t, raw, "")
+		wantRefusal(t, raw, "")
 	}
+}
+
+func TestSeparatorsInAPath(t *testing.T) {
+	for raw, want := range map[string]string{
+		"etcd://a/app,b/app":   "separator",
+		"etcd://h/app;b":       "separator",
+		"etcd://h/$PREFIX":     "$",
+		"file:///run/$USER":    "$",
+		"etcd://a/app%2Cb/app": "",
+		"etcd://h/%24PREFIX":   "",
+		"file:///run/a,b":      "",
+	} {
+		wantRefusal(t, raw, want)
+	}
+}
+
+func TestMissingHost(t *testing.T) {
+	t.Setenv("PGHOST", "")
+	t.Setenv("PGSERVICE", "")
+	for raw, want := range map[string]string{
+		"redis://":               "write localhost",
+		"redis://:secret@:6379":  "write localhost",
+		"etcd:///app":            "write localhost",
+		"postgres://":            "write localhost",
+		"postgres://u@:5432/db":  "write localhost",
+		"file://":                `write "file:"`,
+		"file:":                  "",
+		"postgres:///db":         "",
+		"postgres://?host=db1":   "",
+		"mysql:///db?socket=/my": "",
+	} {
+		wantRefusal(t, raw, want)
+	}
+	t.Setenv("PGHOST", "db1")
+	wantRefusal(t, "postgres://", "")
 }

@@ -10,7 +10,7 @@ import (
 
 // dsnFor returns the driver's data source name for a URL with the given parameters.
 func dsnFor(query string) (string, error) {
-	config, err := parseURL(&url.URL{Host: "h", Path: "/db", RawQuery: query}, urlparam.Set{})
+	config, err := parseURL(&url.URL{Host: "localhost", Path: "/db", RawQuery: query}, urlparam.Set{})
 	if err != nil {
 		return "", err
 	}
@@ -18,7 +18,7 @@ func dsnFor(query string) (string, error) {
 }
 
 func TestFrameworkParameters(t *testing.T) {
-	const plain = "tcp(h:3306)/db"
+	const plain = "tcp(localhost:3306)/db"
 	const preferred = plain + "?tls=preferred"
 	for _, tt := range []struct{ query, want string }{
 		{"connect_timeout=30", plain + "?timeout=30s&tls=preferred"},

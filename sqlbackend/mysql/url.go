@@ -7,8 +7,7 @@
 // password, socket, timeout (5 s to connect) and the driver's options. It cannot set system
 // variables. They are an error, except for a few that are ignored, such as time_zone and sql_mode.
 //
-// A socket takes precedence over the host. Some frameworks do the opposite, so a socket with a host
-// other than localhost logs a warning.
+// A URL with a socket must have no host, or localhost, because frameworks disagree about which of the two counts.
 //
 // # TLS
 //
@@ -100,15 +99,7 @@ func open(ctx context.Context, cfg locker.Config) (locker.Locker, error) {
 		timeout:    cmp.Or(config.Timeout, opener.ConnectTimeout),
 		prefersTLS: prefersTLS(config),
 	}
-	l, err := settings.Open(ctx, bounded, sqlbackend.MySQL)
-	if err != nil {
-		return nil, err
-	}
-	if config.Net == "unix" && selectsTCP(cfg.URL.Hostname()) {
-		cfg.Logger.WarnContext(ctx, "the URL has both a socket and a host, which can be two servers; the locks use the socket",
-			"backend", string(sqlbackend.MySQL), backend.RiskKey, "two holders")
-	}
-	return l, nil
+	return settings.Open(ctx, bounded, sqlbackend.MySQL)
 }
 
 // selectsTCP reports whether a host makes MySQL's C library ignore a socket. Even 127.0.0.1 does, and
@@ -191,6 +182,9 @@ func parseURL(u *url.URL, params urlparam.Set) (*driver.Config, error) {
 		return nil, errors.New("the URL has no database: write mysql://user:password@host/database")
 	case strings.Contains(config.DBName, "="):
 		return nil, errors.New("the database name contains a parameter: start the parameters with ?")
+	case socket != "" && selectsTCP(u.Hostname()):
+		return nil, errors.New("the URL has both a socket and a host, which can be two servers: " +
+			"remove the host to keep today's locks, or remove the socket in all processes at once")
 	case socket != "":
 		config.Net = "unix"
 		config.Addr = withoutParentheses(socket)

@@ -15,7 +15,6 @@ import (
 	_ "github.com/locker/locker/filebackend"
 	"github.com/locker/locker/internal/lockurl"
 	"github.com/locker/locker/internal/test/servertest"
-	"github.com/locker/locker/internal/test/servertest/quiettest"
 	_ "github.com/locker/locker/sqlbackend/mysql"
 	_ "github.com/locker/locker/sqlbackend/postgres"
 )
@@ -172,25 +171,25 @@ func TestURLsOfMySQL(t *testing.T) {
 	})
 }
 
-func TestMySQLWarnsOfHostBesideSocket(t *testing.T) {
+func TestMySQLRefusesHostBesideSocket(t *testing.T) {
 	servertest.Long(t)
 	server := servertest.MariaDB(t, servertest.MariaDBOptions{})
-	for url, warnings := range map[string]int{
-		"mysql://root@s3cret.invalid/test?socket=SOCKET":    1, // a mistyped password can end up in the host
-		"mysql+mysqldb://root@ADDR/test?unix_socket=SOCKET": 1, // MySQL's C library would use TCP
-		"mysql://root@localhost/test?socket=SOCKET":         0,
-		"mysql://root@LocalHost:3306/test?socket=SOCKET":    0,
-		"mysql://root@/test?socket=SOCKET":                  0,
-		"mysql://root@:3306/test?socket=SOCKET":             0,
-		"mysql://root@ADDR/test":                            0,
+	for url, refused := range map[string]bool{
+		"mysql://root@s3cret.invalid/test?socket=SOCKET":    true, // a mistyped password can end up in the host
+		"mysql+mysqldb://root@ADDR/test?unix_socket=SOCKET": true, // MySQL's C library would use TCP
+		"mysql://root@localhost/test?socket=SOCKET":         false,
+		"mysql://root@LocalHost:3306/test?socket=SOCKET":    false,
+		"mysql://root@/test?socket=SOCKET":                  false,
+		"mysql://root@:3306/test?socket=SOCKET":             false,
+		"mysql://root@ADDR/test":                            false,
 	} {
-		var log quiettest.Log
 		expanded := strings.NewReplacer("ADDR", server.Addr, "SOCKET", server.Socket).Replace(url)
-		client, err := locker.Open(t.Context(), expanded, locker.WithLogger(log.Logger()))
-		servertest.Must(t, err)
-		servertest.Must(t, client.Close())
-		if got := log.String(); strings.Count(got, "both a socket and a host") != warnings || strings.Contains(got, "s3cret") {
-			t.Errorf("%s: logged %q, want %d warnings and no part of the URL", url, got, warnings)
+		client, err := locker.Open(t.Context(), expanded)
+		if !refused {
+			servertest.Must(t, err)
+			servertest.Must(t, client.Close())
+		} else if err == nil || !strings.Contains(err.Error(), "both a socket and a host") || strings.Contains(err.Error(), "s3cret") {
+			t.Errorf("%s: got %v, want a refusal with no part of the URL", url, err)
 		}
 	}
 }

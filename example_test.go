@@ -190,6 +190,10 @@ func ExampleClient_Close() {
 	if err != nil {
 		log.Fatal(err)
 	}
+	go func() {
+		<-lock.Done() // the work stops here
+		_ = lock.Release(context.Background())
+	}()
 	fmt.Println(client.Close())
 	fmt.Println(lock.Err())
 	// Output:

@@ -55,6 +55,7 @@ func closing(t *trial) {
 	if err != nil {
 		t.Fatalf(Liveness, "acquire: %v", err)
 	}
+	releaseOnClose(lock)
 	busy = t.acquire(holder, t.key("wanted by a client"), ttl(t.long))
 	before = t.beforeWait(observer, busy.Key, client.Locker(), net)
 	for _, key := range []string{busy.Key, lock.Key()} { // the second waits inside the Client

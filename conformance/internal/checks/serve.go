@@ -42,13 +42,18 @@ func serve(ctx context.Context, open func(context.Context, *Network) (locker.Loc
 		return fmt.Errorf("conformance: the child process cannot open a Locker: %w", err)
 	}
 	defer func() { err = errors.Join(err, l.Close()) }()
-	client, err := locker.New(l)
+	client, err := locker.New(l, withoutLog)
 	if err != nil {
 		return err
 	}
 	defer func() { err = errors.Join(err, client.Close()) }()
 
 	locks := make(map[string]*locker.Lock)
+	defer func() {
+		for _, lock := range locks {
+			_ = lock.Release(ctx) // a check may have made it lose the lock
+		}
+	}()
 	commands, answers := json.NewDecoder(in), json.NewEncoder(out)
 	for {
 		var c command

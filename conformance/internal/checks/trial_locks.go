@@ -108,7 +108,17 @@ func (t *trial) hold(client *locker.Client, key string, opts ...locker.Option) *
 	if err != nil {
 		t.Fatalf(Liveness, "Client.Acquire of the free key %q: %v", key, err)
 	}
+	releaseOnClose(lock)
 	return watch(lock.Context(), lock)
+}
+
+// releaseOnClose releases the lock if its Client is closed, which would otherwise wait for the lock's work.
+func releaseOnClose(lock *locker.Lock) {
+	context.AfterFunc(lock.Context(), func() {
+		if lost, ok := errors.AsType[*locker.LostError](lock.Err()); ok && lost.Reason == locker.ReasonClosed {
+			_ = lock.Release(lock.Context()) // it reports the loss
+		}
+	})
 }
 
 // warmUp is warm for a Client. The next fault then hits a request, not a handshake.

@@ -43,7 +43,10 @@ func TestKeysAreCopied(t *testing.T) {
 	idle := func(context.Context, *locker.Lock) error { return nil }
 	for name, call := range map[string]func(context.Context, *locker.Client, string) error{
 		"Acquire": func(ctx context.Context, c *locker.Client, key string) error {
-			_, err := c.Acquire(ctx, key)
+			lock, err := c.Acquire(ctx, key)
+			if err == nil {
+				releaseWhenDone(lock)
+			}
 			return err
 		},
 		"Do":   func(ctx context.Context, c *locker.Client, key string) error { return c.Do(ctx, key, idle) },
@@ -109,6 +112,7 @@ func TestOtherArgumentsAreCopied(t *testing.T) {
 	matches(t, err, nil)
 	reuse()
 	equal(t, "attached key", lock.Key(), "k")
+	releaseWhenDone(lock)
 
 	key, reuse = borrow("k")
 	_, err = c.Acquire(t.Context(), key, locker.WithTTL(0))

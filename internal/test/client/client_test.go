@@ -205,7 +205,7 @@ func TestBadRequestsSendNothing(t *testing.T) {
 		}
 	}
 	equal(t, "requests", len(s.calls), 0)
-	if _, err := c.Acquire(t.Context(), strings.Repeat("x", locker.MaxKeyLength)); err != nil {
+	if err := c.Do(t.Context(), strings.Repeat("x", locker.MaxKeyLength), noWork); err != nil {
 		t.Error("the longest key:", err)
 	}
 }
@@ -230,6 +230,7 @@ func TestInspect(t *testing.T) {
 	back := membackend.New()
 	c := newClient(t, back)
 	l := acquire(t, c, locker.WithHolder("me"))
+	releaseWhenDone(l)
 	h, err := c.Inspect(t.Context(), "k")
 	if err != nil || h.Token != l.Token() || h.Holder != "me" {
 		t.Errorf("got %+v, %v", h, err)
@@ -285,6 +286,7 @@ func TestClose(t *testing.T) {
 		}
 		s.on("release", always(travels(time.Second/2, time.Second/2)))
 		l := acquire(t, c)
+		releaseWhenDone(l)
 		var waiters sync.WaitGroup
 		for range 3 { // one asks the server, or would; the others wait in the process
 			waiters.Go(func() {

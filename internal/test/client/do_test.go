@@ -282,10 +282,9 @@ func TestCloseDuringDo(t *testing.T) {
 	bubble(t, func(t *testing.T) {
 		s, c := setup(t)
 		undo := &undone{}
+		var closed <-chan error
 		err := c.Do(t.Context(), "k", func(ctx context.Context, l *locker.Lock) error {
-			if err := c.Close(); err != nil {
-				t.Error(err)
-			}
+			closed = background(c.Close)
 			isLost(t, context.Cause(ctx), l, locker.ReasonClosed)
 			return ctx.Err()
 		}, undo.option())
@@ -293,6 +292,7 @@ func TestCloseDuringDo(t *testing.T) {
 		if !ok || failed.Lost.Reason != locker.ReasonClosed || !errors.Is(err, context.Canceled) || len(undo.lost) != 1 {
 			t.Errorf("%v after %d compensations", err, len(undo.lost))
 		}
+		matches(t, <-closed, nil)
 		equal(t, "held", len(s.store.Holdings()), 0)
 	})
 }

@@ -180,7 +180,7 @@ func TestCloseBoundsItsReleases(t *testing.T) {
 	bubble(t, func(t *testing.T) {
 		s, c := setup(t)
 		s.on("release", always(travels(time.Millisecond, 0)))
-		acquireMany(t, c, 1000)
+		releaseWhenDone(acquireMany(t, c, 1000)...)
 		matches(t, c.Close(), nil)
 		equal(t, "releases in flight", slices.Index(s.moments("release"), time.Millisecond), 128)
 		equal(t, "locks left", len(s.store.Holdings()), 0)
@@ -188,7 +188,7 @@ func TestCloseBoundsItsReleases(t *testing.T) {
 	bubble(t, func(t *testing.T) {
 		s, c := setup(t, locker.WithReleaseTimeout(2*time.Second))
 		s.on("release", always(hung))
-		acquireMany(t, c, 1000)
+		releaseWhenDone(acquireMany(t, c, 1000)...)
 		matches(t, c.Close(), nil)
 		equal(t, "closed at", s.now(), 2*time.Second)
 	})
@@ -251,7 +251,7 @@ func TestCloseReleasesLocksOnHealthyShards(t *testing.T) {
 	bubble(t, func(t *testing.T) {
 		h := halfDown{newSpy(t)}
 		c := newClient(t, h)
-		acquireMany(t, c, 1000)
+		releaseWhenDone(acquireMany(t, c, 1000)...)
 		matches(t, c.Close(), nil)
 		equal(t, "locks left", len(h.store.Holdings()), 500)
 	})

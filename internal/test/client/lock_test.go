@@ -356,11 +356,12 @@ func TestCloseAfterAMaxHold(t *testing.T) {
 		s, c := setup(t, locker.WithMaxHold(5*time.Second))
 		l := acquire(t, c)
 		<-l.Done()
-		if err := c.Close(); err != nil {
-			t.Error(err)
-		}
-		equal(t, "closed at", s.now(), 5*time.Second)
-		equal(t, "released", s.moments("release"), seconds(5))
+		closed := background(c.Close)
+		s.at(6 * time.Second) // the work is slow to stop
+		isLost(t, l.Release(t.Context()), l, locker.ReasonMaxHold)
+		matches(t, <-closed, nil)
+		equal(t, "closed at", s.now(), 6*time.Second)
+		equal(t, "released", s.moments("release"), seconds(6))
 	})
 }
 

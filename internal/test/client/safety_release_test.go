@@ -16,7 +16,10 @@ func eachEnding(t *testing.T, test func(t *testing.T, s *spy, l *locker.Lock) (c
 	for name, end := range map[string]func(*locker.Client, *locker.Lock){
 		"Release": func(_ *locker.Client, l *locker.Lock) { _ = l.Release(l.Context()) },
 		"Detach":  func(_ *locker.Client, l *locker.Lock) { _, _ = l.Detach(l.Context(), time.Hour) },
-		"Close":   func(c *locker.Client, _ *locker.Lock) { _ = c.Close() },
+		"Close": func(c *locker.Client, l *locker.Lock) {
+			releaseWhenDone(l)
+			_ = c.Close()
+		},
 	} {
 		t.Run(name, func(t *testing.T) {
 			bubble(t, func(t *testing.T) {

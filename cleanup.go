@@ -4,6 +4,7 @@ import (
 	"container/list"
 	"context"
 	"errors"
+	"log/slog"
 	"sync"
 	"time"
 
@@ -89,8 +90,8 @@ func (w *withdrawal) resume(ctx context.Context) {
 
 func (w *withdrawal) report(ctx context.Context, err error) {
 	if err != nil && !errors.Is(err, ErrLost) {
-		w.settings.logger.WarnContext(ctx, "could not withdraw a failed acquire; any lock it was granted will expire",
-			"key", w.lease.Key, "error", err)
+		w.client.warnings.warn(ctx, w.settings.logger, "could not withdraw a failed acquire; any lock it was granted will expire",
+			slog.String("key", w.lease.Key), slog.Any("error", err))
 	}
 }
 

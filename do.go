@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"log/slog"
 	"strings"
 	"time"
 )
@@ -122,7 +123,7 @@ func (l *Lock) finish(ctx context.Context, work error) *LostError {
 func (l *Lock) warnIfUnconfirmed(ctx context.Context, message string, err error) error {
 	_, lost := errors.AsType[*LostError](err)
 	if err != nil && !lost {
-		l.settings.logger.WarnContext(ctx, message, "key", l.lease.Key, "token", l.lease.Token, "error", err)
+		l.client.warnings.warn(ctx, l.settings.logger, message, slog.String("key", l.Key()), slog.Uint64("token", l.Token()), slog.Any("error", err))
 	}
 	return err
 }

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"log/slog"
 	"strings"
 	"time"
 )
@@ -21,7 +22,8 @@ const maxLeadErrors = 3
 // the leader with [Client.Watch]. Lead returns:
 //
 //   - fn's result, if fn returns while it still leads. The lock is released. An error resigns too,
-//     even one from an outage of fn's own database. To stay a candidate, call Lead in a loop.
+//     unless it matches [ErrUnavailable] or [ErrLost], and not [ErrTicketGone]. Lead then campaigns
+//     again. To stay a candidate in an outage of fn's own database, wrap ErrUnavailable.
 //   - An error matching ctx's error when ctx is done, or ErrClosed after Shutdown or Close.
 //   - ErrHeld, at once, if ctx comes from work that holds the key.
 //   - An error other than an outage, such as a missing permission, if its first three campaigns all
@@ -102,7 +104,7 @@ func (c *Client) campaign(ctx context.Context, key string, fn func(context.Conte
 			if ctx.Err() != nil { // the release may still be running
 				return err
 			}
-			if resigned := !lock.wasLost(); resigned {
+			if resigned := !lock.wasLost() && !isPassing(err); resigned {
 				return err
 			}
 			configured = true
@@ -123,7 +125,7 @@ func (c *Client) campaign(ctx context.Context, key string, fn func(context.Conte
 				return err
 			}
 		}
-		s.logger.WarnContext(ctx, "campaigning again", "key", key, "error", err)
+		c.warnings.warn(ctx, s.logger, "campaigning again", slog.String("key", key), slog.Any("error", err))
 		if !pause(ctx, retries) {
 			return ctx.Err()
 		}
@@ -136,4 +138,11 @@ func (l *Lock) wasLost() bool {
 	lostBeforeRelease := errors.Is(l.Err(), ErrLost)
 	goneAtServer := errors.Is(l.answer, ErrLost)
 	return lostBeforeRelease || goneAtServer
+}
+
+// isPassing reports whether the error of a leader's function comes from an outage or from the loss of another
+// lock. A ticket that is gone does not come back.
+func isPassing(err error) bool {
+	lost := errors.Is(err, ErrLost) && !errors.Is(err, ErrTicketGone)
+	return lost || errors.Is(err, ErrUnavailable)
 }

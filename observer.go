@@ -171,7 +171,7 @@ func (l *Lock) reportEnd(err, work error, at time.Time) {
 		if cause := lost.cause(); cause != "" {
 			attrs = append(attrs, slog.String("cause", cause))
 		}
-		l.settings.logger.LogAttrs(l.ctx, slog.LevelWarn, "lock lost", attrs...)
+		l.settings.detailLogger.LogAttrs(l.ctx, slog.LevelWarn, "lock lost", attrs...)
 	}
 	l.observe(event)
 }
@@ -189,7 +189,7 @@ func (l *Lock) logPanic(recovered any) {
 		return
 	}
 	logger := l.settings.logger
-	if !logger.Enabled(l.ctx, slog.LevelError) { // as by default; a panic must not vanish
+	if !logger.Enabled(l.ctx, slog.LevelError) { // a panic must not vanish
 		logger = slog.Default()
 	}
 	logger.ErrorContext(l.ctx, "panic in the background", "key", l.Key(), "panic", recovered, "stack", string(debug.Stack()))

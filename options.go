@@ -49,9 +49,10 @@ type settings struct {
 	connectWait    time.Duration
 	permits        int
 	shared         bool
-	postponesHold  bool // set by DoAll; see holdTime.postponed
-	campaigns      bool // set by Lead, which retries every outage
-	logger         *slog.Logger
+	postponesHold  bool         // set by DoAll; see holdTime.postponed
+	campaigns      bool         // set by Lead, which retries every outage
+	logger         *slog.Logger // for what no caller is told
+	detailLogger   *slog.Logger // for what a caller is told too, or what has cost nothing yet
 	observer       Observer
 	waitEvents     bool
 	compensate     func(context.Context, *LostError) error
@@ -78,7 +79,8 @@ func defaultSettings() settings {
 		holder:         fmt.Sprintf("%s pid %d", host, os.Getpid()),
 		releaseTimeout: defaultReleaseTimeout,
 		stallTimeout:   defaultStallTimeout,
-		logger:         slog.New(slog.DiscardHandler),
+		logger:         slog.Default(),
+		detailLogger:   slog.New(slog.DiscardHandler),
 	}
 }
 
@@ -313,15 +315,19 @@ func WithReleaseTimeout(d time.Duration) Option {
 
 // WithLogger sets the logger for lost locks, failed renewals and cleanups, releases with an unknown
 // outcome, and the backend's warnings. At the Debug level, [New] also reports a wrapper that turns off
-// batched renewal. By default nothing is logged, except for an [Observer]'s panic in the background.
+// batched renewal. A warning that an outage repeats is logged at most twice a minute.
+//
+// Without it, [slog.Default] gets only the warnings of which no caller is told. A healthy process has none.
+// To log nothing, use [slog.DiscardHandler].
 //
 // A renewal that gets no reply has no line of its own. If the lock expires, its line says so.
 func WithLogger(l *slog.Logger) Option {
 	return option(func(s *settings) error {
 		if l == nil {
-			return errors.New("WithLogger(nil): omit the option to log nothing")
+			return errors.New("WithLogger(nil): use slog.DiscardHandler to log nothing")
 		}
 		s.logger = l
+		s.detailLogger = l
 		return nil
 	})
 }

@@ -256,7 +256,7 @@ func (c *Client) repeatRelease(ctx context.Context, lease Lease, tries *attempts
 		err := c.locker.Release(call, lease)
 		cancel()
 		if retries > 0 && errors.Is(err, ErrLost) {
-			s.logger.InfoContext(ctx, "retried release found the lock gone; assuming that an earlier attempt released it",
+			s.detailLogger.InfoContext(ctx, "retried release found the lock gone; assuming that an earlier attempt released it",
 				"key", lease.Key, "token", lease.Token)
 			return nil
 		}

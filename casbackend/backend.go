@@ -30,7 +30,7 @@ type Options struct {
 	// [CoarseClock], that clock must also have advanced since the last grant.
 	Fencing locker.Fencing
 	// Logger receives a warning if unused records cannot be deleted other than in an outage, or if the
-	// store's clock seems too coarse. It may be nil.
+	// store's clock seems too coarse. Nil means [slog.Default].
 	Logger *slog.Logger
 }
 
@@ -75,7 +75,7 @@ type Backend struct {
 func New(ctx context.Context, store Store, opts Options) (*Backend, error) {
 	opts.Name = cmp.Or(opts.Name, "cas")
 	opts.PollInterval = cmp.Or(opts.PollInterval, defaultPollInterval)
-	opts.Logger = cmp.Or(opts.Logger, slog.New(slog.DiscardHandler))
+	opts.Logger = cmp.Or(opts.Logger, slog.Default())
 	switch {
 	case store == nil:
 		return nil, backend.Wrap(opts.Name, "open", "", errors.New("the store is nil"))

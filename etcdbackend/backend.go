@@ -57,7 +57,7 @@ type Options struct {
 	// application's. The default is DefaultPrefix.
 	Prefix string
 	// Logger receives a warning if an endpoint refuses the connection or does not reply within a second.
-	// The warning can come after New has returned. Nil discards it.
+	// The warning can come after New has returned. Nil means [slog.Default].
 	Logger *slog.Logger
 }
 
@@ -129,7 +129,7 @@ func newBackend(ctx context.Context, client *clientv3.Client, opts Options, clk 
 		watcher: watch.New(client),
 	}
 	b.outages = &outage.Tracker{Gate: b.gate, Probe: b.probe}
-	if err := b.checkServer(withoutMetadata(ctx), opts.Logger); err != nil {
+	if err := b.checkServer(withoutMetadata(ctx), cmp.Or(opts.Logger, slog.Default())); err != nil {
 		return nil, errors.Join(err, b.Close())
 	}
 	return b, nil
@@ -141,10 +141,8 @@ func (b *Backend) checkServer(ctx context.Context, logger *slog.Logger) error {
 		return err
 	}
 	warn := func(failed []string) {
-		if logger != nil {
-			logger.WarnContext(ctx, "some etcd endpoints did not reply, so the others are used",
-				"backend", name, "endpoints", strings.Join(failed, ","))
-		}
+		logger.WarnContext(ctx, "some etcd endpoints did not reply, so the others are used",
+			"backend", name, "endpoints", strings.Join(failed, ","))
 	}
 	if err := b.conn.Survey(ctx, warn); err != nil {
 		return err

@@ -27,7 +27,7 @@ type Options struct {
 	// ClockSkew is the greatest difference between the clocks of the cluster's API servers.
 	// An expired lock stays unavailable for that much longer. The default is 500 ms, and the limit 1 h.
 	ClockSkew time.Duration
-	// Logger receives a warning if unused Leases cannot be deleted. It may be nil.
+	// Logger receives a warning if unused Leases cannot be deleted. Nil means [slog.Default].
 	Logger *slog.Logger
 }
 

@@ -36,7 +36,7 @@ type Options struct {
 	Sequence string
 	// WithoutDDL stops the backend from creating the sequence and the table for records.
 	WithoutDDL bool
-	// Logger receives configuration warnings. The default discards them.
+	// Logger receives configuration warnings. The default is [slog.Default].
 	Logger *slog.Logger
 	// MaxConns is the maximum number of connections. It must be at least Waiters + 2.
 	// From Waiters + 4, one is set aside for records, and from Waiters + 7, two. Below that, records
@@ -92,7 +92,7 @@ func (f ConnectHookFunc) BeforeConnect(ctx context.Context, config *pgx.ConnConf
 func (o *Options) normalize() error {
 	o.Prefix = cmp.Or(strings.Clone(o.Prefix), DefaultPrefix)
 	o.Sequence = cmp.Or(strings.Clone(o.Sequence), DefaultSequence)
-	o.Logger = cmp.Or(o.Logger, slog.New(slog.DiscardHandler))
+	o.Logger = cmp.Or(o.Logger, slog.Default())
 	if o.Waiters == 0 && o.MaxConns != 0 {
 		half := (o.MaxConns - 1) / 2 // of the sessions besides the control session
 		o.Waiters = max(1, min(DefaultWaiters, half))

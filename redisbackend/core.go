@@ -64,7 +64,7 @@ func newCore(name string, opts Options) (*core, error) {
 		},
 		gate:     backend.NewGate(),
 		store:    store,
-		logger:   cmp.Or(opts.Logger, slog.New(slog.DiscardHandler)),
+		logger:   cmp.Or(opts.Logger, slog.Default()),
 		examiner: review.Examiner{Store: store, Replicas: opts.Replicas},
 
 		allowEviction: opts.AllowEviction,

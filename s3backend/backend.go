@@ -43,7 +43,7 @@ type Options struct {
 	// KMSKeyID is the ID, alias or ARN of the KMS key to encrypt with. It makes "aws:kms" the default
 	// of Encryption.
 	KMSKeyID string
-	// Logger receives a warning if unused objects cannot be deleted. It may be nil.
+	// Logger receives a warning if unused objects cannot be deleted. Nil means [slog.Default].
 	Logger *slog.Logger
 }
 

@@ -35,7 +35,7 @@ type Options struct {
 	// or when New fails.
 	OwnsDB bool
 	// Logger receives a warning if unused rows cannot be deleted, or if PostgreSQL's configuration
-	// stops waiting for its synchronous standby. It may be nil.
+	// stops waiting for its synchronous standby. Nil means [slog.Default].
 	Logger *slog.Logger
 }
 
@@ -102,7 +102,7 @@ func New(ctx context.Context, db *sql.DB, dialect Dialect, opts Options) (*Backe
 	}
 	statements, err := dialect.statements(strings.Clone(opts.Table))
 	s := &store{pool: pool.New(db, opts.OwnsDB, statements.activity), sql: statements, ownsDB: opts.OwnsDB, mayCreate: !opts.WithoutDDL}
-	s.logger = cmp.Or(opts.Logger, slog.New(slog.DiscardHandler))
+	s.logger = cmp.Or(opts.Logger, slog.Default())
 	s.durability.logger = s.logger
 	var b *Backend
 	if err != nil {

@@ -161,7 +161,7 @@ func pair(ctx context.Context, client *locker.Client, key string) error {
 }
 
 func (b *benchmark) roundTrip(ctx context.Context) ([]time.Duration, error) {
-	client, err := locker.Open(ctx, b.url)
+	client, err := locker.Open(ctx, b.url, locker.WithLogger(discardLog))
 	if err != nil {
 		return nil, err
 	}
@@ -170,7 +170,7 @@ func (b *benchmark) roundTrip(ctx context.Context) ([]time.Duration, error) {
 }
 
 func (b *benchmark) uncontended(ctx context.Context) ([]time.Duration, error) {
-	client, err := locker.Open(ctx, b.url)
+	client, err := locker.Open(ctx, b.url, locker.WithLogger(discardLog))
 	if err != nil {
 		return nil, err
 	}
@@ -184,7 +184,7 @@ func (b *benchmark) contended(ctx context.Context) (all []time.Duration, err err
 	var wg sync.WaitGroup
 	key := b.key("contended")
 	for range b.clients {
-		client, openErr := locker.Open(ctx, b.url)
+		client, openErr := locker.Open(ctx, b.url, locker.WithLogger(discardLog))
 		if openErr != nil {
 			err = openErr
 			break
@@ -202,12 +202,12 @@ func (b *benchmark) contended(ctx context.Context) (all []time.Duration, err err
 }
 
 func (b *benchmark) handoff(ctx context.Context) (took []time.Duration, err error) {
-	holder, err := locker.Open(ctx, b.url)
+	holder, err := locker.Open(ctx, b.url, locker.WithLogger(discardLog))
 	if err != nil {
 		return nil, err
 	}
 	defer holder.Close()
-	next, err := locker.Open(ctx, b.url)
+	next, err := locker.Open(ctx, b.url, locker.WithLogger(discardLog))
 	if err != nil {
 		return nil, err
 	}
@@ -259,7 +259,7 @@ func (b *benchmark) untilWaiting(ctx context.Context, client *locker.Client, key
 
 func (b *benchmark) held(ctx context.Context) ([]time.Duration, error) {
 	const many = 1000
-	client, err := locker.Open(ctx, b.url)
+	client, err := locker.Open(ctx, b.url, locker.WithLogger(discardLog))
 	if err != nil {
 		return nil, err
 	}

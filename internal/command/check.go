@@ -183,7 +183,7 @@ func serve(ctx context.Context, url string) error {
 
 // openThrough opens a Locker whose calls go through the suite's network.
 func (t target) openThrough(ctx context.Context, net *conformance.Network) (locker.Locker, error) {
-	l, err := locker.OpenLocker(ctx, t.url, locker.Config{Dial: net.DialContext})
+	l, err := locker.OpenLocker(ctx, t.url, locker.Config{Dial: net.DialContext, Logger: discardLog})
 	if err == nil && !t.isServer() {
 		l = net.Wrap(l)
 	}

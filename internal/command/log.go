@@ -14,6 +14,9 @@ import (
 // silenceClientLibraries stops go-redis from logging the errors that it also returns.
 func silenceClientLibraries() { logging.Disable() }
 
+// discardLog is for the Clients and backends whose failures a command reports by itself.
+var discardLog = slog.New(slog.DiscardHandler)
+
 // warningHandler is a [slog.Handler] that prints the library's warnings like the command's own.
 // Those that name a key report a failure of this run.
 // The others describe the server, and are advice unless they name a risk.

@@ -2,6 +2,8 @@ package client_test
 
 import (
 	"context"
+	"errors"
+	"fmt"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -30,6 +32,33 @@ func TestLeadSurvivesLossAndOutage(t *testing.T) {
 			t.Errorf("%d campaigns in a minute, want backoff", n)
 		}
 	})
+}
+
+func TestLeadCampaignsAgainAfterAPassingError(t *testing.T) {
+	for name, tt := range map[string]struct {
+		err   error
+		terms int
+	}{
+		"an outage":     {fmt.Errorf("reading a record: %w", locker.ErrUnavailable), 2},
+		"another lock":  {&locker.LostError{Key: "other", Reason: locker.ReasonTaken}, 2},
+		"a ticket":      {errors.Join(locker.ErrLost, locker.ErrTicketGone), 1},
+		"its own error": {errWork, 1},
+	} {
+		t.Run(name, func(t *testing.T) {
+			bubble(t, func(t *testing.T) {
+				_, c := setup(t)
+				terms := 0
+				err := c.Lead(t.Context(), "k", func(context.Context, *locker.Lock) error {
+					if terms++; terms == 1 {
+						return tt.err
+					}
+					return nil
+				})
+				equal(t, "terms", terms, tt.terms)
+				equal(t, "resigned with the error", errors.Is(err, tt.err), tt.terms == 1)
+			})
+		})
+	}
 }
 
 func TestLeadTermsDoNotOverlap(t *testing.T) {

@@ -51,7 +51,7 @@ func TestBadOptions(t *testing.T) {
 		{"a warning 9s before the deadline would fire at once with a TTL of 9s", options(locker.WithWarning(ttl, warn))},
 		{"WithHolder: the label must be UTF-8 of at most 1024 bytes", options(locker.WithHolder(strings.Repeat("x", 1025)))},
 		{"WithHolder", options(locker.WithHolder("\xff"))},
-		{"WithLogger(nil): omit the option", options(locker.WithLogger(nil))},
+		{"WithLogger(nil): use slog.DiscardHandler", options(locker.WithLogger(nil))},
 		{"option 2 is nil", options(locker.WithNoWait(), nil)},
 	} {
 		s, client := setup(t)

@@ -21,12 +21,7 @@ type textSource struct {
 	name string // of a function or constant; empty for the whole file
 }
 
-var urlWarnings = []textSource{
-	{"internal/lockurl/mistakes.go", "warnings"},
-	{"internal/lockurl/mistakes.go", "StrayQuote"},
-	{"internal/lockurl/mistakes.go", "SecondQuestionMark"},
-	{"internal/lockurl/parse.go", "Parse"},
-}
+var urlWarnings = []textSource{{"internal/lockurl/parse.go", "Parse"}}
 
 // indirectWarnings has the sources of every warning whose message is not a literal, by file and
 // expression. One without sources passes on a message that is checked elsewhere, or is not ours.
@@ -38,6 +33,7 @@ var indirectWarnings = map[string][]textSource{
 	"internal/command/output.go: format":                            nil, // from advise
 	"internal/command/output.go: text":                              nil, // from advise
 	"job/advice.go: w.message":                                      {{"job/advice.go", ""}},
+	"warnings.go: message":                                          nil, // see warn in messageOf
 	"open.go: warning":                                              urlWarnings,
 	"pgbackend/backend.go: b.noSequenceWarning()":                   {{"pgbackend/review.go", "noSequenceWarning"}},
 	"redisbackend/recovery.go: review.BlindRisk":                    {{"redisbackend/internal/review/roll_call.go", "BlindRisk"}},
@@ -177,6 +173,10 @@ func messageOf(call *ast.CallExpr) ast.Expr {
 		}
 	case "WarnContext", "warnIfUnconfirmed":
 		return call.Args[1]
+	case "warn":
+		if strings.HasSuffix(types.ExprString(method.X), ".warnings") {
+			return call.Args[2]
+		}
 	case "Log", "LogAttrs":
 		if len(call.Args) > 2 && !slices.Contains([]string{"slog.LevelDebug", "slog.LevelInfo"}, types.ExprString(call.Args[1])) {
 			return call.Args[2]

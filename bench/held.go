@@ -75,6 +75,9 @@ func newHolder(ctx context.Context, b *bench) (*holder, error) {
 
 func (h *holder) close() {
 	h.link.bytesPerSecond.Store(0)
+	for _, l := range h.locks { // Close cancels each lock, and then waits for its release
+		context.AfterFunc(l.Context(), func() { _ = l.Release(l.Context()) })
+	}
 	_ = h.Close() // locks that it cannot release in time expire
 	h.link.close()
 }

@@ -37,7 +37,7 @@ func TestCanceledWorkKeepsItsLockUntilItReturns(t *testing.T) {
 	if !errors.Is(err, locker.ErrClosed) {
 		t.Errorf("run = %v, want the work's error", err)
 	}
-	if _, err := rival.Acquire(t.Context(), "import"); err != nil {
+	if err := rival.Do(t.Context(), "import", func(context.Context, *locker.Lock) error { return nil }); err != nil {
 		t.Errorf("the lock was not released: %v", err)
 	}
 }

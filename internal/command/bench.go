@@ -270,6 +270,8 @@ func (b *benchmark) held(ctx context.Context) ([]time.Duration, error) {
 		if err != nil {
 			return nil, err
 		}
+		// Close cancels each lock, and then waits for its release.
+		context.AfterFunc(lock.Context(), func() { _ = lock.Release(ctx) })
 		locks = append(locks, lock)
 	}
 	n := 0

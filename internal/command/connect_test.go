@@ -138,32 +138,26 @@ func TestSilentPostgresHostsAreSkipped(t *testing.T) {
 	}
 }
 
-func TestStrayQuoteIsReportedInAScript(t *testing.T) {
+func TestStrayQuoteIsRefused(t *testing.T) {
 	t.Parallel()
-	for ending, want := range map[string]int{`"`: 1, "'": 1, "”": 1, "%22": 0, "'s": 0} {
+	for ending, want := range map[string]int{`"`: exitUsage, "'": exitUsage, "”": exitUsage, "%22": exitOK, "'s": exitOK} {
 		s := run(t, "/unused", "run", "--key", "k", "--url", "file://"+lockFolder(t)+"/app"+ending, "--", "true")
-		s.ends(exitOK, "")
-		if strings.Count(s.output(), "\n") != want || strings.Count(s.output(), "stray quote") != want {
-			t.Errorf("a URL that ends in %s printed %q, want %d warnings", ending, s.output(), want)
+		s.ends(want, "")
+		if strings.Contains(s.output(), "stray quote") != (want == exitUsage) {
+			t.Errorf("a URL that ends in %s printed %q", ending, s.output())
 		}
 	}
 }
 
-func TestPastedParametersAreReported(t *testing.T) {
+func TestPastedParametersAreRefused(t *testing.T) {
 	t.Parallel()
 	server := servertest.Redis(t, servertest.RedisOptions{})
-	for _, c := range []struct{ prefix, flag, want string }{
-		{"app:?db=1", "--verbose=false", "second ?"},
-		{"app:?db=1", "--verbose", "second ?"},
-		{"app:%3Fdb=1", "--verbose", ""},
-		{`"app:"`, "--verbose=false", "stray quote"},
-	} {
-		s := run(t, "/unused", "run", c.flag, "--url", "redis://"+server.Addr+"?prefix="+c.prefix, "--key", t.Name(), "true")
-		s.ends(exitOK, c.want)
-		if got := strings.Count(s.output(), "warning: the URL"); got != min(len(c.want), 1) {
-			t.Errorf("%+v: printed %q", c, s.output())
-		}
+	runWith := func(prefix string) *started {
+		return run(t, "/unused", "run", "--url", "redis://"+server.Addr+"?prefix="+prefix, "--key", t.Name(), "true")
 	}
+	runWith("app:?db=1").ends(exitUsage, "second ?")
+	runWith(`"app:"`).ends(exitUsage, "stray quote")
+	runWith("app:%3Fdb=1").ends(exitOK, "")
 }
 
 func TestEncodedColonHidesThePasswordInAKey(t *testing.T) {

@@ -30,10 +30,10 @@ func TestNestedRun(t *testing.T) {
 		"--key k -- locker run --key k --no-wait true":    exitHeld,
 		"--key k -- locker run --key k --wait 100ms true": exitHeld,
 
-		"--key k -- locker run --key b true":                         exitOK,
-		"--key k -- locker run --key k --url file://$PWD/other true": exitOK,
-		"--key k --shared -- locker run --key k --shared true":       exitOK,
-		"--key k --permits 2 -- locker run --key k --permits 2 true": exitOK,
+		"--key k -- locker run --key b true":                          exitOK,
+		"--key k -- locker run --key k --url file://`pwd`/other true": exitOK,
+		"--key k --shared -- locker run --key k --shared true":        exitOK,
+		"--key k --permits 2 -- locker run --key k --permits 2 true":  exitOK,
 	} {
 		t.Run(script, func(t *testing.T) {
 			t.Parallel()

@@ -44,7 +44,7 @@ func checkNested(ctx context.Context, l locker.Locker, keys []string, shared boo
 		canJoin := shared && h.Readers > 0 && h.Waiters <= 0 // a waiting writer stops new readers
 		if byCaller && !canJoin {
 			return usagef("%q is held by the locker run that started this command, so the wait would never end; "+
-				"remove one of the two, or add --wait 1h before any -- if that run does not wait for this command", key)
+				"remove one of the two, or to queue this command in the background, start it with setsid and add --wait 1h before any --", key)
 		}
 	}
 	return nil

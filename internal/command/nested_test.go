@@ -42,6 +42,14 @@ func TestNestedRun(t *testing.T) {
 	}
 }
 
+// With --wait alone, the successor would stay in its caller's process group, and so wait for itself.
+func TestAdviceQueuesASuccessor(t *testing.T) {
+	t.Parallel()
+	j := newRecorded(t)
+	j.start("locker run --key k -- locker run --key k true").ends(exitUsage, "start it with setsid and add --wait 1h")
+	j.start("locker run --key k "+nestedLimit+" -c 'setsid locker run --key k --wait 1h echo ran &' | cat").ends(0, "ran")
+}
+
 // A backend names only one of the readers.
 func TestNestedRunAmongReaders(t *testing.T) {
 	t.Parallel()

@@ -298,7 +298,7 @@ func (o *runOptions) parseKeys(cmd *cli.Command) error {
 	case o.key == "":
 		return usagef("--key is missing; write --key NAME before --, with a name that only this job has. "+
 			"To keep the lock and record that it had without --key, write --key %s unless that contains a secret",
-			shellword.Quote(o.commandPattern(cmd)))
+			o.formerKey(cmd))
 	}
 	for _, key := range o.keys() {
 		if err := (locker.Request{Key: key, ID: "x", TTL: o.ttl, Holder: o.holder}).Validate(); err != nil {
@@ -315,15 +315,15 @@ func (o *runOptions) parseKeys(cmd *cli.Command) error {
 	return nil
 }
 
-// commandPattern describes the child's words, joined by spaces, without showing its arguments.
-func (o *runOptions) commandPattern(cmd *cli.Command) string {
+// formerKey says how to write the child's words, joined by spaces, without showing its arguments.
+func (o *runOptions) formerKey(cmd *cli.Command) string {
 	switch {
 	case cmd.IsSet("command"):
-		return "sh -c SCRIPT"
+		return "'sh -c SCRIPT' with its script for SCRIPT,"
 	case len(o.argv) > 1:
-		return o.argv[0] + " ARGUMENTS"
+		return shellword.Quote(o.argv[0]+" ARGUMENTS") + " with its arguments, joined by spaces, for ARGUMENTS,"
 	}
-	return o.argv[0]
+	return shellword.Quote(o.argv[0])
 }
 
 func (o *runOptions) keys() []string { return append([]string{o.key}, o.extraKeys...) }

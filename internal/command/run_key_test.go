@@ -12,8 +12,8 @@ func TestKeyIsRequired(t *testing.T) {
 	j := newRecorded(t)
 	for job, want := range map[string]string{
 		"-- pwd":                     "--key pwd ",
-		"-- echo --password=hunter2": "--key 'echo ARGUMENTS'",
-		"-c 'echo hunter2'":          "--key 'sh -c SCRIPT'",
+		"-- echo --password=hunter2": "--key 'echo ARGUMENTS' with its arguments, joined by spaces, for ARGUMENTS",
+		"-c 'echo hunter2'":          "--key 'sh -c SCRIPT' with its script for SCRIPT",
 	} {
 		s := j.start("locker run " + job)
 		if s.ends(exitUsage, want); s.out.Len() > 0 || strings.Contains(s.output(), "hunter2") {

@@ -98,6 +98,7 @@ func (c *Client) campaign(ctx context.Context, key string, fn func(context.Conte
 		start := time.Now()
 		lock, err := c.acquire(ctx, OpLead, key, s)
 		waited := time.Since(start) > s.ttl // a misconfigured call would have failed sooner
+		logger := s.logger
 		switch {
 		case err == nil:
 			err = lock.run(ctx, fn)
@@ -108,6 +109,9 @@ func (c *Client) campaign(ctx context.Context, key string, fn func(context.Conte
 				return err
 			}
 			configured = true
+			if lost, ok := errors.AsType[*LostError](lock.Err()); ok && lost.Reason == ReasonMaxHold {
+				logger = s.detailLogger // the caller has asked for this end
+			}
 			// Terms that are lost at once keep backing off. A longer one starts afresh.
 			lasted := time.Since(lock.acquired) > outageBackoff.Max
 			if lasted {
@@ -125,7 +129,7 @@ func (c *Client) campaign(ctx context.Context, key string, fn func(context.Conte
 				return err
 			}
 		}
-		c.warnings.warn(ctx, s.logger, "campaigning again", slog.String("key", key), slog.Any("error", err))
+		c.warnings.warn(ctx, logger, "campaigning again", slog.String("key", key), slog.Any("error", err))
 		if !pause(ctx, retries) {
 			return ctx.Err()
 		}

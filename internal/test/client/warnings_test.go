@@ -73,6 +73,17 @@ func TestDefaultLoggerIsSpared(t *testing.T) {
 	equal(t, "lines", lines.count(""), 0)
 }
 
+func TestLimitedTermsAreSilent(t *testing.T) {
+	lines := captureDefaultLog(t)
+	bubble(t, func(t *testing.T) {
+		_, c := setup(t)
+		ctx, cancel := context.WithTimeout(t.Context(), 5*time.Minute)
+		defer cancel()
+		matches(t, c.Lead(ctx, "k", untilCanceled, locker.WithMaxHold(time.Minute)), context.DeadlineExceeded)
+	})
+	equal(t, "lines", lines.count(""), 0)
+}
+
 func TestOutageGivesFewLines(t *testing.T) {
 	bubble(t, func(t *testing.T) {
 		var lines logLines

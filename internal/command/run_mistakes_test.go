@@ -21,6 +21,8 @@ func TestMistakesAreRefused(t *testing.T) {
 
 		`locker run echo ran --key k`:                           "--key would go to the job",
 		`locker run --key k echo ran --once-per day`:            "--once-per would go to the job",
+		`locker run --key k echo ran --no-wait`:                 "--no-wait would go to the job",
+		`locker run --key k echo ran --permits 2`:               "--permits would go to the job",
 		`locker run --key k echo ran -min-hold=1m`:              "--min-hold would go to the job",
 		`locker run --key k echo ran --url=redis://:secret@db1`: "--url would go to the job",
 
@@ -57,7 +59,7 @@ func TestLookalikesOfMistakesRun(t *testing.T) {
 		`--key '"a" and "b"' true`,
 		`--key k -- true --once-per day`,
 		`--key k true --key id.pem`,
-		`--key k /bin/true -n -c --force --wait --no-wait --timeout 5 --other`,
+		`--key k /bin/true -n -c --force --wait --timeout 5 --other`,
 		`--key 'sh -c true ' -c 'true '`, // the command line as its key
 	} {
 		j.prints("locker run --verbose "+args+" 2>&1", 0, "")

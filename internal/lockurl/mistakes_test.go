@@ -68,6 +68,7 @@ func TestQuotesInANamespace(t *testing.T) {
 	}
 	wantRefusal(t, "etcd://h/app”?dial_timeout=5", "stray quote")
 	wantRefusal(t, `redis://h?prefix="app:"&db=1`, "stray quote")
+	wantRefusal(t, `redis://h?prefix="app:`, "stray quote")
 	wantRefusal(t, `host=h prefix="app:"`, "stray quote")
 }
 
@@ -109,6 +110,7 @@ func TestMissingHost(t *testing.T) {
 		"postgres://":            "write localhost",
 		"postgres://u@:5432/db":  "write localhost",
 		"file://":                `write "file:"`,
+		"file:///":               `write "file:"`,
 		"file:":                  "",
 		"postgres:///db":         "",
 		"postgres://?host=db1":   "",

@@ -12,12 +12,12 @@ var straighten = strings.NewReplacer(
 	"‘", "'", "’", "'", "‚", "'", "‹", "'", "›", "'",
 ).Replace
 
-// hasStrayQuote reports whether the prefix or directory of u, which was parsed from raw, ends in a
-// quote that is not percent-encoded. In other values a quote can be right, as in time_zone='UTC'.
+// hasStrayQuote reports whether the prefix or directory of u, which was parsed from raw, begins or ends
+// with a quote that is not percent-encoded. In other values a quote can be right, as in time_zone='UTC'.
 func (b backend) hasStrayQuote(raw string, u *url.URL) bool {
 	name := straighten(strings.TrimRight(b.namespace(u), "/"))
 	for _, quote := range []string{`"`, "'"} {
-		if strings.HasSuffix(name, quote) {
+		if strings.HasPrefix(name, quote) || strings.HasSuffix(name, quote) {
 			return strings.Contains(straighten(raw), quote)
 		}
 	}

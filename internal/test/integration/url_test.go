@@ -121,7 +121,8 @@ func postgresVariants(scheme string) []variant {
 	clean := scheme + "://postgres@ADDR/postgres"
 	return []variant{
 		{clean + "?pool_max_conns=5&schema=public&pgbouncer=true&keepalives=1", sameLock},
-		{clean + "?search_path=information_schema&options=-c%20work_mem%3D8MB&statement_timeout=9000&TimeZone=UTC", sameLock},
+		{clean + "?search_path=information_schema", "does not separate locks"},
+		{clean + "?search_path=public,information_schema&options=-c%20work_mem%3D8MB&statement_timeout=9000&TimeZone=UTC", sameLock},
 		{scheme + "://ADDR/postgres?user=postgres&password=s3cret", sameLock},
 		{scheme + "://postgres@ENCODEDDIR:PORT/postgres?max_idle_connection_lifetime=60", sameLock},
 		{clean + "?prefx=a", `"prefx"`},

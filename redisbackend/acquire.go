@@ -31,8 +31,8 @@ func (b *Backend) Acquire(ctx context.Context, req locker.Request) (locker.Lease
 	if !req.NoWait {
 		wake = make(chan struct{}, 1)
 	}
-	b.hub.Add(req.ID, notify.Watcher{Wake: wake, Lost: req.Lost})
-	w := waiter{backend: b, req: req}
+	w := waiter{backend: b, req: req, offer: offer{window: b.windowFor(ctx, req)}}
+	b.hub.Add(req.ID, notify.Watcher{Wake: wake, Handoff: &w.offer.notice, Lost: req.Lost})
 	w.deadline, _ = ctx.Deadline()
 	loop := waiting.Loop{
 		Poll: w.poll, Wake: wake, Closed: b.core.gate.Context().Done(),
@@ -63,12 +63,17 @@ type waiter struct {
 	deadline time.Time // of the Acquire; zero if it has none
 	queued   bool      // it has had a position in the queue
 	requeued time.Time // when it last found that it had lost its position
+	offer    offer
 }
 
-// poll asks the server for the lock once. It is the [waiting.Loop]'s Poll.
+// poll asks the server for the lock once, unless a release has granted it. It is the [waiting.Loop]'s Poll.
 func (w *waiter) poll(ctx context.Context, mode script.Mode) (waiting.Outcome, error) {
+	if lease, ok := w.offer.accept(w.req); ok {
+		return waiting.Outcome{Lease: lease}, nil
+	}
 	b := w.backend
-	res, err := b.do(ctx, b.core.store.Acquire(w.req, mode, b.recovery.forKey(w.req.Key)))
+	res, err := b.do(ctx, b.core.store.Offer(w.req, mode, b.recovery.forKey(w.req.Key), w.offer.window))
+	w.offer.note(res)
 	switch {
 	case err != nil:
 		return waiting.Outcome{InDoubt: res.InDoubt}, err
@@ -84,14 +89,15 @@ func (w *waiter) poll(ctx context.Context, mode script.Mode) (waiting.Outcome, e
 	}
 	w.queued = mode != script.Once
 	delay := waiting.Delay(res.Remaining, res.Position)
-	getsWakeUps := b.core.caps.Notifies && !b.hub.Refused()
 	missedWakeUp := time.Since(w.requeued) < fastPollTime
-	if !getsWakeUps || missedWakeUp {
+	if !b.getsWakeUps() || missedWakeUp {
 		delay = min(delay, waiting.FastPoll)
 	}
 	held := &locker.HeldError{Key: w.req.Key, Holder: res.Label, Remaining: res.Remaining}
 	return waiting.Outcome{Refusal: held, Delay: delay, InDoubt: res.InDoubt}, nil
 }
+
+func (b *Backend) getsWakeUps() bool { return b.core.caps.Notifies && !b.hub.Refused() }
 
 // postponed returns the outcome of a poll that a recovering server has refused. Nobody is known to hold
 // the key, so even a request that does not wait for a holder polls again.

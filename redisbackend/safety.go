@@ -31,6 +31,16 @@ package redisbackend
 //     TestLateRenewalDoesNotShortenALease.
 //   - A release frees only a lease with the request's ID, and leaves a tombstone. Checks:
 //     readers-release, TestOnlyTheHolderRenewsAndReleases, TestReleaseLeavesATombstone.
+//   - A handoff is a release that grants the lock to the first waiter, for its whole TTL and with the next
+//     token. It needs an offer from a poll within the last 20 ms, at which the server was not recovering,
+//     and a waiter that is still queued and subscribed. Its lease is not revived once the waiter has claimed it.
+//     Checks: TestHandoffNeedsNoRequest, TestHandoffConditions, TestRecoveringServerHandsNothingOver,
+//     TestLostNoticeOfAHandoff, TestClaimedHandoffIsNotRevived.
+//   - A waiter accepts the notice of a handoff only if it names its latest poll, and counts from when that was
+//     sent. Others must have vouched for the primary at that time, and no replicas may be required.
+//     Otherwise the waiter polls, as it does if a tenth of the TTL has passed or its hold is timed. Checks:
+//     TestHandoffCountsFromThePoll, TestNoticeForAnotherPollIsIgnored, TestHandoffNeedsAWitness,
+//     TestLateNoticeIsConfirmed, TestRequestsThatTakeNoHandoff.
 //   - Readers share one lease, which ends with that of the last. No call for one reader shortens
 //     another's. Their set counts only while the state names its group, and a new group empties it. A
 //     group that has lost its set excludes everybody. Checks: TestGroupLastsAsLongAsItsLastReader,

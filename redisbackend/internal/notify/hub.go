@@ -1,10 +1,11 @@
-// Package notify delivers the events that scripts publish: that a waiter may now get the lock, and
-// that a lock was broken. Events only save time. If one is lost, the next poll or renewal finds out.
+// Package notify delivers the events that scripts publish: that a waiter may now get the lock, that it has
+// got it, and that a lock was broken. If one is lost, the next poll or renewal finds out.
 package notify
 
 import (
 	"context"
 	"errors"
+	"fmt"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -17,11 +18,18 @@ import (
 	"github.com/locker/locker/redisbackend/internal/transport"
 )
 
+// Handoff is the notice that a release has granted the lock to a waiter.
+type Handoff struct {
+	Polled script.Time // when the server saw the poll that it answers
+	Token  uint64
+}
+
 // Watcher receives the events of one request.
 type Watcher struct {
-	Wake chan<- struct{}     // buffered; nil if the request does not wait
-	Lost func(locker.Reason) // called at most once; may be nil
-	held *heldLock           // nil until the request is granted
+	Wake    chan<- struct{}          // buffered; nil if the request does not wait
+	Handoff *atomic.Pointer[Handoff] // set before a wake-up; may be nil
+	Lost    func(locker.Reason)      // called at most once; may be nil
+	held    *heldLock                // nil until the request is granted
 }
 
 // heldLock is the part of a lease that [Checks] need. A Hub may keep very many.
@@ -99,6 +107,7 @@ func (h *Hub) Granted(lease locker.Lease) {
 	defer h.mu.Unlock()
 	if w := h.watchers[lease.ID]; w != nil && w.Lost != nil {
 		w.Wake = nil
+		w.Handoff = nil
 		w.held = &heldLock{key: lease.Key, token: lease.Token, ttl: lease.TTL, state: lease.State}
 	} else {
 		delete(h.watchers, lease.ID)
@@ -119,11 +128,29 @@ func (h *Hub) deliver(payload string) {
 	case "wake":
 		h.mu.Lock()
 		defer h.mu.Unlock()
-		if w := h.watchers[strings.TrimSuffix(id, "\x7f")]; w != nil { // a reader's mark
+		id, _, _ = strings.Cut(id, "\x7f") // a reader's mark, or an offer
+		if w := h.watchers[id]; w != nil {
 			w.wake()
 		}
+	case "grant":
+		h.handOff(id)
 	case "lost":
 		h.lose(id)
+	}
+}
+
+// handOff delivers the notice "ID POLLED TOKEN".
+func (h *Hub) handOff(text string) {
+	var id string
+	var notice Handoff
+	if _, err := fmt.Sscanf(text, "%s %d %d", &id, &notice.Polled, &notice.Token); err != nil {
+		return
+	}
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	if w := h.watchers[id]; w != nil && w.Handoff != nil {
+		w.Handoff.Store(&notice)
+		w.wake()
 	}
 }
 

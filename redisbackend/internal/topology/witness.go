@@ -75,7 +75,11 @@ func (w *witness) plan(addr string, replicas int) script.Confirmation {
 }
 
 // verify fails the result of a call on the primary at addr, if that was a write which does not count.
+// It only marks a refusal.
 func (w *witness) verify(ctx context.Context, addr string, res *transport.Result) {
+	if res.Status == script.Held || res.Status == script.Queued {
+		res.Unvouched = !w.hasVouched(addr, res.Sent)
+	}
 	if res.Err != nil || res.Unconfirmed == nil {
 		return
 	}
@@ -91,6 +95,12 @@ func (w *witness) verify(ctx context.Context, addr string, res *transport.Result
 	}
 	res.Err = backend.Unavailable(fmt.Errorf("the primary may have been replaced: %s, and %s do not vouch for it: %s",
 		res.Unconfirmed.Error(), w.others, err.Error())) // neither cause decides about retries
+}
+
+func (w *witness) hasVouched(addr string, sent time.Time) bool {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	return sent.Before(w.vouched[addr])
 }
 
 var (

@@ -6,6 +6,7 @@ return serve(function(ttl)
     return reply('lost', lock.token, {})
   end
   lock.ends = renewed(lock.ends, ttl)
+  lock.since = 0
   overwrite(lock)
   return reply('ok')
 end)

@@ -32,6 +32,9 @@ return serve(function(kind)
     local stored = redis.pcall('SET', tombstone(me), 'done', 'PX', keep)
     if type(stored) == 'table' and stored.ok then
       lock.channel = BURIED
+      if lock.head ~= '' and not full and not migrating and hand_off(lock) then
+        return reply('ok')
+      end
     end
     lock.ends = 0
     lock.since = now

@@ -18,6 +18,7 @@ return serve(function(from, token, ttl, label, known_end, revokes)
   else
     lock.ends = now + ttl
   end
+  lock.since = 0
   lock.id = me
   lock.channel = channel
   lock.label = label

@@ -1,6 +1,7 @@
 package main
 
 import (
+	"cmp"
 	"fmt"
 	"io"
 	"math"
@@ -18,8 +19,11 @@ type target struct {
 	scenario string
 	figure   figure
 	ratio    bool    // the limit applies to the ratio to the server's reference peer
+	peer     string  // stands in for the reference peer, if it is set
 	limit    float64 // an upper bound if less is better, otherwise a lower bound
 }
+
+func (t target) reference(sys system) string { return cmp.Or(t.peer, sys.reference) }
 
 // budget returns the targets of a backend whose waiters are queued. Only the ratio on unique keys
 // differs between them.
@@ -37,6 +41,17 @@ func budget(uniqueKeysRatio float64) []target {
 		{scenario: memory.name, figure: goroutinesPerLock, limit: 0},
 	}, heldBudget...)
 }
+
+// On Redis and etcd, a busy key changes hands in one round trip.
+var (
+	redisHandoffBudget = []target{
+		{rtt: budgetRTT, scenario: processes.name, figure: throughput, ratio: true, peer: "redislock", limit: 1.15},
+		{rtt: budgetRTT, scenario: processes.name, figure: longWait, ratio: true, peer: "redislock", limit: 0.2},
+	}
+	etcdHandoffBudget = []target{
+		{rtt: budgetRTT, scenario: processes.name, figure: throughput, ratio: true, limit: 2.2},
+	}
+)
 
 // heldBudget is for a client that holds many locks.
 var heldBudget = []target{
@@ -84,7 +99,7 @@ func (t target) value(sys system, results []result) (float64, bool) {
 				r.RTT == t.rtt && r.Scenario == t.scenario && r.Figure == t.figure.name
 		})
 	}
-	we, they := find(ours), find(sys.reference)
+	we, they := find(ours), find(t.reference(sys))
 	switch {
 	case we < 0 || t.ratio && they < 0:
 		return 0, false
@@ -118,7 +133,7 @@ func printBudget(out io.Writer, results []result) error {
 			}
 			name, bound, verdict := t.figure.name, "at least", "MISSED"
 			if t.ratio {
-				name += " / " + sys.reference
+				name += " / " + t.reference(sys)
 			}
 			if t.figure.lessIsMore {
 				bound = "at most"

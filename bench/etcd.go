@@ -31,7 +31,7 @@ var etcdSystem = system{
 	},
 	watch:     newEtcdMonitor,
 	reference: "concurrency.Mutex",
-	targets:   budget(0.9),
+	targets:   append(budget(0.9), etcdHandoffBudget...),
 	held:      1000,
 	peers: []peer{
 		{name: ours, open: openLocker},

@@ -37,7 +37,7 @@ var redisSystem = system{
 	},
 	watch:     newRedisMonitor,
 	reference: "rueidislock",
-	targets:   budget(0.9),
+	targets:   append(budget(0.9), redisHandoffBudget...),
 	held:      10_000,
 	peers: []peer{
 		{name: ours, open: openLocker},

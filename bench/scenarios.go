@@ -53,11 +53,12 @@ var (
 	throughput        = figure{"throughput", "locks/s", false}
 	unfairness        = figure{"most / fewest grants of a goroutine", "", true}
 	starved           = figure{"goroutines without a grant", "", true}
+	longWait          = figure{"99th-percentile wait", "ms", true}
 	heapPerLock       = figure{"heap bytes per lock", "", true}
 	goroutinesPerLock = figure{"goroutines per lock", "", true}
 
 	latencyFigures    = []figure{latency}
-	throughputFigures = []figure{throughput, unfairness, starved}
+	throughputFigures = []figure{throughput, unfairness, starved, longWait}
 )
 
 // uniqueKeys comes last, because it leaves many keys on the server.

@@ -70,7 +70,9 @@ func (s *settings) trials(sys system, rtt time.Duration) []trial {
 			continue
 		}
 		peers := slices.DeleteFunc(slices.Clone(sys.peers), func(p peer) bool {
-			byDefault := s.all || sys.reference == "" || p.name == ours || p.name == sys.reference || p.name == tickerName
+			inTarget := slices.ContainsFunc(sys.targets, func(t target) bool { return t.scenario == sc.name && t.peer == p.name })
+			compared := sys.reference == "" || p.name == sys.reference || inTarget
+			byDefault := s.all || compared || p.name == ours || p.name == tickerName
 			return !s.peers.selects(p.name, byDefault) || !sc.tries(p)
 		})
 		if len(peers) > 0 {

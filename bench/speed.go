@@ -100,35 +100,47 @@ func (b *bench) runConcurrently(ctx context.Context, p peer, n int, key func() s
 		return nil, err
 	}
 	span := b.short(time.Second)
-	grants, err := contend(ctx, c, key, n, span)
-	return throughputValues(grants, span), err
+	shares, err := contend(ctx, c, key, n, span)
+	return throughputValues(shares, span), err
 }
 
-// throughputValues converts each goroutine's number of grants to the values of throughputFigures.
-func throughputValues(grants []float64, span time.Duration) []float64 {
+// share is what one goroutine got of a contended lock.
+type share struct {
+	Grants float64
+	Waits  []float64 // in milliseconds, including the one that the end of the span has cut short
+}
+
+// throughputValues converts the goroutines' shares to the values of throughputFigures.
+func throughputValues(shares []share, span time.Duration) []float64 {
 	var total, none float64
-	for _, n := range grants {
-		total += n
-		if n == 0 {
+	var grants, waits []float64
+	for _, s := range shares {
+		total += s.Grants
+		if s.Grants == 0 {
 			none++
 		}
+		grants = append(grants, s.Grants)
+		waits = append(waits, s.Waits...)
 	}
-	return []float64{total / span.Seconds(), slices.Max(grants) / max(1, slices.Min(grants)), none}
+	return []float64{total / span.Seconds(), slices.Max(grants) / max(1, slices.Min(grants)), none, percentile(waits, 99)}
 }
 
-// contend takes and releases a lock in several goroutines for a while, and tells how often each had it.
-func contend(ctx context.Context, c client, key func() string, goroutines int, span time.Duration) ([]float64, error) {
+// contend takes and releases a lock in several goroutines for a while, and returns their shares.
+func contend(ctx context.Context, c client, key func() string, goroutines int, span time.Duration) ([]share, error) {
 	// The end of the span ends waits too: some libraries let a waiter starve beyond it.
 	during, cancel := context.WithTimeout(ctx, span)
 	defer cancel()
-	shares := make([]float64, goroutines)
+	shares := make([]share, goroutines)
 	var loops errgroup.Group
 	for i := range shares {
+		own := &shares[i]
 		loops.Go(func() error {
 			for during.Err() == nil {
+				asked := time.Now()
 				lock, err := c.lock(during, key())
+				own.Waits = append(own.Waits, milliseconds(time.Since(asked)))
 				if err == nil {
-					shares[i]++
+					own.Grants++
 					err = lock.unlock()
 				}
 				if err != nil && during.Err() == nil {

@@ -56,6 +56,7 @@ func (b *bench) worker(ctx context.Context, p peer, j job) (*worker, error) {
 		return nil, err
 	}
 	w.out = bufio.NewScanner(out)
+	w.out.Buffer(nil, 16<<20) // a line lists every wait
 	return w, w.cmd.Start()
 }
 
@@ -155,14 +156,14 @@ func runProcesses(ctx context.Context, b *bench, p peer) ([]float64, error) {
 }
 
 // together lets all workers contend at the same time.
-func together(workers []*worker) (shares []float64, err error) {
+func together(workers []*worker) (shares []share, err error) {
 	for _, w := range workers {
 		if _, err := fmt.Fprintln(w.in); err != nil {
 			return nil, err
 		}
 	}
 	for _, w := range workers {
-		var own []float64
+		var own []share
 		if err := w.answer(&own); err != nil {
 			return nil, err
 		}

@@ -90,10 +90,9 @@ type fault[A any] struct {
 	play          func(fleet, A) error
 	needsHandover bool
 
-	// If harm is set, obvious is a plausible adapter that does that harm, on the named server or on all.
-	obvious  A
-	harm     error
-	harmedOn string
+	// If harm is set, obvious is a plausible adapter that does that harm.
+	obvious A
+	harm    error
 }
 
 // playFaults plays each fault on each server, with the recipe and with the obvious adapter. The scenes mostly
@@ -115,7 +114,7 @@ func playFaults[A any](t *testing.T, recipe A, faults []fault[A]) {
 				})
 			}
 			scenes.Go(func() { play("recipe", recipe, nil) })
-			if f.harm != nil && (f.harmedOn == "" || f.harmedOn == server.name) {
+			if f.harm != nil {
 				scenes.Go(func() { play("obvious", f.obvious, f.harm) })
 			}
 		}

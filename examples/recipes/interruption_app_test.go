@@ -107,6 +107,7 @@ func payAndShutDown(shutDownAfter func(*locker.Client, func() error) error) prog
 			if err != nil {
 				return err
 			}
+			h.acquired = lock
 			ctx, cancel := lock.Bind(ctx)
 			defer cancel()
 			if err := h.pay(ctx, lock); err != nil {

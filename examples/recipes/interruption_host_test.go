@@ -56,6 +56,8 @@ type host struct {
 	reach         func(context.Context, step) error
 	markFailed    func() // the work has failed, and the program goes on
 	markRecovered func() // a leader has done its work
+
+	acquired *locker.Lock // by a program that may fail to release it
 }
 
 // connect opens the host's Client and pool. The tracer may be nil.

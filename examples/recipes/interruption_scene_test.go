@@ -178,7 +178,7 @@ func (s *scene) play(p program) error {
 
 // run is the first host's process.
 func (s *scene) run(ctx context.Context, p program) {
-	defer s.client.Close() // as if the process had exited, and its locks had expired
+	defer s.exit()
 	defer s.ended.fire()
 	defer func() {
 		if value := recover(); value != nil {
@@ -189,6 +189,14 @@ func (s *scene) run(ctx context.Context, p program) {
 		}
 	}()
 	s.result = p(ctx, &s.host)
+}
+
+// exit frees the key as if the process had exited, and its lock had expired.
+func (s *scene) exit() {
+	if s.acquired != nil {
+		_ = s.acquired.Release(context.Background())
+	}
+	_ = s.client.Close()
 }
 
 // block takes the lock or the connection, if the step is to wait for it.

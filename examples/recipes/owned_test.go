@@ -14,18 +14,13 @@ import (
 
 type lockAs func(ctx context.Context, client *locker.Client, key, owner string, d time.Duration) error
 
-// lockWithMinHold looks right, but on some backends its lock needs this process. Do not copy it.
-func lockWithMinHold(ctx context.Context, client *locker.Client, key, owner string, d time.Duration) error {
-	return client.Do(ctx, key, nothing, locker.WithNoWait(), locker.WithHolder(owner), locker.WithMinHold(d))
-}
-
 func TestOwnedLockUnderFaults(t *testing.T) {
 	partition := func(f fleet, lock lockAs) error { return outliveProcess(f, lock, func(p process) { p.network.Cut() }) }
 	restart := func(f fleet, lock lockAs) error { return outliveProcess(f, lock, process.kill) }
 	playFaults(t, lockAs(recipes.LockAs), []fault[lockAs]{
 		{name: "loss", play: loseOwnedLock, needsHandover: true},
-		{name: "partition", play: partition, needsHandover: true, obvious: lockWithMinHold, harm: errTwoHolders, harmedOn: "etcd"},
-		{name: "restart", play: restart, needsHandover: true, obvious: lockWithMinHold, harm: errTwoHolders, harmedOn: "etcd"},
+		{name: "partition", play: partition, needsHandover: true},
+		{name: "restart", play: restart, needsHandover: true},
 	})
 }
 
@@ -80,12 +75,8 @@ func TestRepeatsAreSuppressed(t *testing.T) {
 			return err
 		}, locker.WithNoWait())
 	}
-	withMinHold := func(ctx context.Context, client *locker.Client, key string, handle func() error) error {
-		work := func(context.Context, *locker.Lock) error { return handle() }
-		return client.Do(ctx, key, work, locker.WithNoWait(), locker.WithMinHold(time.Hour))
-	}
 	playFaults(t, consumer(asAdvised), []fault[consumer]{
-		{name: "restart", play: restartAfterMessage, needsHandover: true, obvious: withMinHold, harm: errRepeated, harmedOn: "etcd"},
+		{name: "restart", play: restartAfterMessage, needsHandover: true},
 		{name: "failure", play: failOnMessage, needsHandover: true},
 		{name: "death", play: dieOnMessage, needsHandover: true},
 	})

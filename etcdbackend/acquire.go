@@ -89,18 +89,18 @@ func (b *Backend) contend(ctx context.Context, r *request, noWait bool) error {
 		}
 		b.assign(r, l)
 	}
-	pos, err := b.join(ctx, r, noWait)
+	joined, err := b.join(ctx, r, noWait)
 	if errors.Is(err, queue.ErrGone) { // a reused lease may have ended unnoticed
-		pos, err = b.rejoin(ctx, r, noWait)
+		joined, err = b.rejoin(ctx, r, noWait)
 	}
 	if err != nil {
 		return err
 	}
-	if !pos.Granted() {
+	if !joined.Granted() {
 		if noWait {
-			return b.refuseHeld(ctx, r, pos)
+			return b.refuseHeld(ctx, r, joined.Position)
 		}
-		if err := b.wait(ctx, r, pos); err != nil {
+		if err := b.wait(ctx, r, joined); err != nil {
 			return err
 		}
 	}
@@ -127,27 +127,34 @@ func (b *Backend) assign(r *request, l *lease.Lease) {
 	r.entry = b.queues.NewOwnEntry(r.Key, r.Shared, l.ID, queue.Value{ID: r.ID, Holder: r.Holder, Owner: b.id})
 }
 
+// joinResult is where a join has put a request.
+type joinResult struct {
+	queue.Position
+	renewal *lease.Renewal // the keepalive that was sent with the join; nil if the lease was fresh
+}
+
 // join adds r to the queue and, in the same round trip, restores a reused lease's full TTL.
-func (b *Backend) join(ctx context.Context, r *request, noWait bool) (queue.Position, error) {
+func (b *Backend) join(ctx context.Context, r *request, noWait bool) (joinResult, error) {
 	if r.lease.Fresh() {
-		return b.queues.Join(ctx, r.entry, noWait)
+		pos, err := b.queues.Join(ctx, r.entry, noWait)
+		return joinResult{Position: pos}, err
 	}
 	renewal := b.leases.Refresh(ctx, r.lease)
 	pos, err := b.queues.Join(ctx, r.entry, noWait)
 	if err == nil && pos.Granted() {
 		err = b.confirm(ctx, r, renewal, pos.Term)
 	}
-	return pos, err
+	return joinResult{Position: pos, renewal: renewal}, err
 }
 
 // rejoin is join with a newly granted lease.
-func (b *Backend) rejoin(ctx context.Context, r *request, noWait bool) (queue.Position, error) {
+func (b *Backend) rejoin(ctx context.Context, r *request, noWait bool) (joinResult, error) {
 	l, err := b.leases.Grant(ctx, r.lease.TTL)
 	if err != nil {
 		if !r.entry.JoinSent() { // the request ends here, and its lease must not be reused
 			b.leases.Discard(r.lease)
 		}
-		return queue.Position{}, err
+		return joinResult{}, err
 	}
 	b.leases.Discard(r.lease)
 	b.assign(r, l)

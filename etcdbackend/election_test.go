@@ -26,7 +26,8 @@ type electorate struct {
 	grants                  atomic.Int32
 	keepalives              sync.Map // the IDs of the leases that have had one
 
-	unheard atomic.Bool // no call of extend has followed the latest election
+	unheard    atomic.Bool // no call of extend has followed the latest election
+	watchesLag atomic.Bool // their member has heard of no election
 }
 
 // A carrier decides what becomes of a request.
@@ -38,7 +39,12 @@ func newElectorate(t *testing.T) *electorate {
 		resp.Header.RaftTerm += e.elections.Load()
 		e.keepalives.Store(resp.ID, true)
 	}}
-	e.b = e.dial(keepalives.on("LeaseKeepAlive"), grpc.WithChainUnaryInterceptor(e.intercept))
+	watches := watchTap{recv: func(_ int32, resp *pb.WatchResponse) {
+		if !e.watchesLag.Load() {
+			resp.Header.RaftTerm += e.elections.Load()
+		}
+	}}
+	e.b = e.dial(keepalives.on("LeaseKeepAlive"), watches.on("Watch"), grpc.WithChainUnaryInterceptor(e.intercept))
 	return e
 }
 

@@ -24,17 +24,19 @@ const keepalivesPerTTL = 3
 type waiter struct {
 	backend *Backend
 	request *request
+	joined  joinResult
+	first   chan uint64    // the entry has been first; the value is the highest Raft term seen by then
 	moved   watch.Signal   // the position has probably changed
 	unsure  watch.Signal   // a change may have gone unnoticed
 	pos     queue.Position // owned by advance
 	renewed time.Time      // when the last successful keepalive was sent; owned by keepAlive
 }
 
-// wait blocks until r holds the lock and its lease has a full TTL.
-func (b *Backend) wait(ctx context.Context, r *request, pos queue.Position) error {
+// wait blocks until r holds the lock and its lease has a full TTL, or nearly so after a handoff.
+func (b *Backend) wait(ctx context.Context, r *request, joined joinResult) error {
 	w := &waiter{
-		backend: b, request: r, pos: pos, renewed: r.lease.Start(),
-		moved: watch.NewSignal(), unsure: watch.NewSignal(),
+		backend: b, request: r, joined: joined, pos: joined.Position, renewed: r.lease.Start(),
+		first: make(chan uint64, 1), moved: watch.NewSignal(), unsure: watch.NewSignal(),
 	}
 	waiting, stop := context.WithCancel(ctx)
 	var keeper sync.WaitGroup
@@ -64,8 +66,8 @@ func (b *Backend) wait(ctx context.Context, r *request, pos queue.Position) erro
 	return fmt.Errorf("%w while waiting: %w", ctx.Err(), &locker.HeldError{Key: r.Key, Holder: w.pos.Holder.Holder})
 }
 
-// advance follows the queue until the waiter is granted. It watches only the nearest entry that
-// excludes it, so a release wakes one writer, or the readers up to the next writer.
+// advance follows the queue until the waiter is granted. A release wakes one writer, or the readers
+// up to the next writer.
 func (w *waiter) advance(ctx context.Context) error {
 	b, entry := w.backend, w.request.entry
 	unwatch := w.watchAhead(ctx)
@@ -88,6 +90,10 @@ func (w *waiter) advance(ctx context.Context) error {
 			if !moved {
 				continue
 			}
+		case term := <-w.first:
+			if w.acceptsHandoff(term) {
+				return nil
+			}
 		case <-w.moved:
 		}
 		pos, err := w.promote(ctx)
@@ -103,7 +109,8 @@ func (w *waiter) advance(ctx context.Context) error {
 	}
 }
 
-// watchAhead watches for the deletion of the nearest entry that excludes the waiter.
+// watchAhead watches for the deletion of the nearest entry that excludes the waiter, or of all
+// of them if it can expect a handoff.
 func (w *waiter) watchAhead(ctx context.Context) (stop func()) {
 	// If the watch may have missed the deletion, most waiters first check with a cheap read. The next
 	// writer tries to promote itself at once, because that read would add a round trip to the handoff
@@ -117,6 +124,9 @@ func (w *waiter) watchAhead(ctx context.Context) (stop func()) {
 		if w.backend.queues.Gone(ctx, ahead) {
 			w.unsure.Set()
 		}
+	}
+	if w.mayFollow(ctx) {
+		return w.follow(ctx, inspect)
 	}
 	return w.backend.watcher.DeletionWithInspections(ctx, ahead.Key, w.pos.Revision, w.moved, gap, inspect)
 }

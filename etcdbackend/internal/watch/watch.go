@@ -92,10 +92,7 @@ func (w *Watcher) Deletion(ctx context.Context, key string, revision int64, dele
 func (w *Watcher) DeletionWithInspections(
 	ctx context.Context, key string, revision int64, deleted, gap Signal, inspect func(context.Context),
 ) (stop func()) {
-	ctx, cancel := context.WithCancel(ctx)
-	unwatched, stopInspecting := context.WithCancel(ctx)
-	handle := func(resp clientv3.WatchResponse) error { //nolint:unparam // it is a Handler
-		stopInspecting()
+	handle := func(_ context.Context, resp clientv3.WatchResponse) error {
 		if resp.Created && resp.Header.Revision > revision {
 			gap.Set()
 		}
@@ -107,6 +104,21 @@ func (w *Watcher) DeletionWithInspections(
 		}
 		return nil
 	}
+	return w.Deletions(ctx, key, handle, inspect)
+}
+
+// Deletions is like DeletionWithInspections, but passes each response to handle, as Run does. The context
+// of handle ends when stop is called.
+func (w *Watcher) Deletions(
+	ctx context.Context, key string, handle func(context.Context, clientv3.WatchResponse) error,
+	inspect func(context.Context), opts ...clientv3.OpOption,
+) (stop func()) {
+	ctx, cancel := context.WithCancel(ctx)
+	unwatched, stopInspecting := context.WithCancel(ctx)
+	watched := func(resp clientv3.WatchResponse) error {
+		stopInspecting()
+		return handle(ctx, resp)
+	}
 	var running sync.WaitGroup
 	if inspect != nil {
 		running.Go(func() {
@@ -115,7 +127,7 @@ func (w *Watcher) DeletionWithInspections(
 			}
 		})
 	}
-	running.Go(func() { w.Run(ctx, key, handle, clientv3.WithFilterPut()) })
+	running.Go(func() { w.Run(ctx, key, watched, append(opts, clientv3.WithFilterPut())...) })
 	return func() {
 		cancel()
 		running.Wait()

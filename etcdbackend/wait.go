@@ -38,6 +38,11 @@ func (b *Backend) wait(ctx context.Context, r *request, joined joinResult) error
 		backend: b, request: r, joined: joined, pos: joined.Position, renewed: r.lease.Start(),
 		first: make(chan uint64, 1), moved: watch.NewSignal(), unsure: watch.NewSignal(),
 	}
+	// A Client sends a release together with its next join for the key. If the join has arrived first, the
+	// entry ahead will be gone before a watch exists.
+	if joined.Next() && b.requests.refused(joined.Ahead.ID) {
+		w.moved.Set()
+	}
 	waiting, stop := context.WithCancel(ctx)
 	var keeper sync.WaitGroup
 	var keepErr error

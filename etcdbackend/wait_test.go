@@ -97,6 +97,34 @@ func TestWaiterWithoutAWatchInspects(t *testing.T) {
 	must(t, servertest.Receive(t, done))
 }
 
+func TestJoinThatPassesItsBackendsReleaseNeedsNoWatch(t *testing.T) {
+	t.Parallel()
+	var on atomic.Bool
+	releasing, joined, released := make(chan struct{}), make(chan struct{}), make(chan struct{})
+	watches := watchTap{send: func(ctx context.Context, _ int32, _ *pb.WatchRequest) error { return hang(ctx) }}
+	b := shared(t).dial(watches.on("Watch"), intercept(&on, func(ctx context.Context, txn *pb.TxnRequest, send sender) error {
+		switch {
+		case txn.Success[0].GetRequestRange() != nil: // an inspection would stand in for the watch
+			return hang(ctx)
+		case txn.Success[0].GetRequestPut() == nil:
+			close(releasing)
+			defer close(released)
+			return errors.Join(await(ctx, joined), send(ctx))
+		case len(txn.Compare) == 1:
+			err := send(ctx)
+			close(joined)
+			return errors.Join(err, await(ctx, released))
+		}
+		return send(ctx)
+	}))
+	held, done := acquire(t, b, try("k")), make(chan error, 1)
+	on.Store(true)
+	go func() { done <- b.Release(t.Context(), held) }()
+	servertest.Receive(t, releasing)
+	must(t, errOf(b.Acquire(within(t, eventTimeout), request("k"))))
+	must(t, servertest.Receive(t, done))
+}
+
 func TestWaiterReportsTheHolderNotItsNeighbor(t *testing.T) {
 	t.Parallel()
 	f := shared(t)

@@ -19,8 +19,8 @@ type granter interface {
 	// exactly that version with a lease whose token is seen.nextToken(), and then returns the new
 	// version. Otherwise the version is empty.
 	//
-	// It returns errors.ErrUnsupported if it sent nothing and Get should be used. It MUST do so if
-	// g.Finished returns true, and MUST call that only when a Bar would already cover the request.
+	// It returns errors.ErrUnsupported if it cannot have written and Get should be used. It MUST do so
+	// if g.Finished returns true, and MUST call that only when a Bar would already cover the request.
 	//
 	// If ctx ends first, the error may be a *backend.Abandoned. So may that of a granter's Put.
 	Grant(ctx context.Context, g backend.Grant) (seen Entry, _ Version, _ error)

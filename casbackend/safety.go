@@ -60,4 +60,4 @@ package casbackend
 //     number that is not lower. A deletion is not fenced. Checks: TestRecords.
 //
 // Turns and pauses are in internal/fairness, which cannot write a lock's record. Package sqlbackend
-// describes the grant in one step that only its PostgreSQL table has.
+// describes the grant in one step that only its PostgreSQL and MariaDB tables have.

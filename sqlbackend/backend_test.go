@@ -104,6 +104,11 @@ func (d database) testRoundTrips(t *testing.T) {
 	network := conformance.NewNetwork()
 	defer network.Close()
 	b := open(t, d.url, locker.Config{Dial: network.DialContext})
+	acquire(t, b, "first") // may create the floor's row
+	grant := int64(1)
+	if d.dialect == sqlbackend.MySQL && !d.isMariaDB(t) {
+		grant = 2
+	}
 	before := network.Stats().Requests
 	took := func(op string, want int64) {
 		after := network.Stats().Requests
@@ -113,9 +118,8 @@ func (d database) testRoundTrips(t *testing.T) {
 		before = after
 	}
 	lease := acquire(t, b, "trips")
-	grant := map[sqlbackend.Dialect]int64{sqlbackend.Postgres: 1, sqlbackend.MySQL: 2}[d.dialect]
 	took("Acquire of a new key", grant)
-	_, err := b.Acquire(t.Context(), request("trips"))
+	_, err := b.Acquire(t.Context(), request("first"))
 	wantError(t, err, "is held")
 	took("Acquire of a held key", 1)
 	time.Sleep(1100 * time.Millisecond) // by default, pgx pings a connection that was idle for a second

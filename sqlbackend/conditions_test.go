@@ -133,6 +133,7 @@ func TestEveryMySQLWriteChecksItsSession(t *testing.T) {
 	}
 	d.exec(t, "SET GLOBAL read_only = 1") // the user is root, who can write in spite of it
 	for name, write := range map[string]func(){
+		"a grant":             func() { _, _, _ = store.Grant(ctx, grantOf(request("granted"))) },
 		"an insert":           func() { _, _ = store.Put(ctx, "new", "", held.Record) },
 		"an update":           func() { _, _ = store.Put(ctx, "k", held.Version, held.Record) },
 		"a renewal":           func() { _, _ = store.Renew(ctx, []casbackend.Entry{held}) },

@@ -120,7 +120,7 @@ type statements struct {
 	get, update, list, expired string
 
 	// These are empty if the server has no such statement.
-	grant, grantGroup, releaseGroup string
+	grant, grantGroup, releaseGroup, upsert string
 }
 
 var (
@@ -176,6 +176,9 @@ func (s statements) expanded() statements {
 	s.list = s.expand(`SELECT {entry} FROM {table} WHERE lock_key > {text} AND ttl_ns > 0 ORDER BY lock_key LIMIT ?`)
 	s.expired = s.expand(`SELECT {entry} FROM {table}
 		WHERE lock_key <> {empty} AND written_us + ttl_ns / 1000 < (SELECT {now} - ?) LIMIT ?`)
+	if s.hasUpsert() {
+		s.upsert = s.expand(mariaDBGrant)
+	}
 	if s.access == skipPostgres {
 		s.grant = backend.WorthPreparing + s.expand(postgresGrant(oneRequest))
 		s.grantGroup = backend.WorthPreparing + s.expand(postgresGrant(groupOfRequests))

@@ -23,8 +23,7 @@ import (
 // Each OFFSET 0 keeps the planner from merging a subquery, so that the floor and the time are read once,
 // and each row is found by its key.
 //
-// MySQL has no such statement. Its upsert cannot return the token or the holder, and locks the holder's
-// row even if it changes nothing.
+// MariaDB has mariaDBGrant. MySQL has no such statement: its upsert cannot return the token or the holder.
 func postgresGrant(requests string) string {
 	return `WITH seen AS (
 	SELECT request.*, version, request_id, holder, COALESCE(token, floor) AS token, ttl_ns, written_us, floor, now
@@ -68,26 +67,40 @@ type grantReply struct {
 }
 
 // token returns the token that the statement has written, if it wrote the row. It must agree with
-// postgresGrant, and with casbackend's next token.
+// the statements, and with casbackend's next token.
 func (r grantReply) token() uint64 { return max(r.seen.Token+1, uint64(r.seen.Now.UnixMicro())) }
 
 // Grant implements casbackend's internal interface for a grant in one step.
 func (s *store) Grant(ctx context.Context, g backend.Grant) (casbackend.Entry, casbackend.Version, error) {
-	if s.sql.grant == "" {
-		return casbackend.Entry{}, "", errors.ErrUnsupported
-	}
-	reply, err := s.grantGroups.Do(ctx, g.Key, g)
+	var reply grantReply
+	var err error
 	switch {
-	case errors.Is(err, pool.ErrAlone):
-		reply, err = s.grantAlone(ctx, g)
-	case errors.Is(err, pool.ErrInDoubt):
-		err = errUnconfirmed
+	case s.sql.grant != "":
+		reply, err = s.grantOnPostgres(ctx, g)
+	case s.sql.upsert != "":
+		reply, err = s.grantOnMariaDB(ctx, g)
+	default:
+		return casbackend.Entry{}, "", errors.ErrUnsupported
 	}
 	return reply.seen, reply.version, s.explain(err)
 }
 
+func (s *store) grantOnPostgres(ctx context.Context, g backend.Grant) (grantReply, error) {
+	reply, err := s.grantGroups.Do(ctx, g.Key, g)
+	switch {
+	case errors.Is(err, pool.ErrAlone):
+		reply, err = s.grantAlone(ctx, g, s.sendOneGrant)
+	case errors.Is(err, pool.ErrInDoubt):
+		err = errUnconfirmed
+	}
+	return reply, err
+}
+
+// grantSender executes the statement for one request, which has been admitted with the stamp.
+type grantSender func(c pool.Session, g backend.Grant, stamp int64) (grantReply, error)
+
 // grantAlone sends a request in a statement of its own.
-func (s *store) grantAlone(ctx context.Context, g backend.Grant) (grantReply, error) {
+func (s *store) grantAlone(ctx context.Context, g backend.Grant, send grantSender) (grantReply, error) {
 	var unknown bool // an earlier try may have written the row, or still may
 	return trusted(ctx, s, pool.Reading, func(c pool.Session) (grantReply, error) {
 		if unknown {
@@ -97,10 +110,15 @@ func (s *store) grantAlone(ctx context.Context, g backend.Grant) (grantReply, er
 		if err := s.grants.admit(g, stamp); err != nil {
 			return grantReply{}, err
 		}
-		replies, err := s.sendGrant(c, []backend.Grant{g}, stamp, s.sql.grant, []byte(g.Key), g.ID, []byte(g.Holder), int64(g.TTL))
+		reply, err := send(c, g, stamp)
 		unknown = dberr.MayHaveWritten(err)
-		return replies[g.Key], err
+		return reply, err
 	})
+}
+
+func (s *store) sendOneGrant(c pool.Session, g backend.Grant, stamp int64) (grantReply, error) {
+	replies, err := s.sendGrant(c, []backend.Grant{g}, stamp, s.sql.grant, []byte(g.Key), g.ID, []byte(g.Holder), int64(g.TTL))
+	return replies[g.Key], err
 }
 
 // sendGrantGroup leaves out a request that must not be sent. grantAlone then finds the reason.

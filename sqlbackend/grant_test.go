@@ -25,7 +25,9 @@ type stranding struct {
 // deliver sends the stranded statement. One that the server does not complete would prove nothing.
 func (s *stranding) deliver(t *testing.T) {
 	t.Helper()
-	if reply := servertest.Receive(t, s.stranded)(); !bytes.Contains(reply, []byte("SELECT ")) {
+	reply := servertest.Receive(t, s.stranded)()
+	const mariaDBEnd = "\xfe\x00\x00" // starts the packet that follows the rows
+	if !bytes.Contains(reply, []byte("SELECT ")) && !bytes.Contains(reply, []byte(mariaDBEnd)) {
 		t.Fatalf("the late statement did not complete: %q", reply)
 	}
 }
@@ -54,7 +56,8 @@ func (c *strandingConn) Write(p []byte) (int, error) {
 	if isCancelRequest(p) { // pgx sends one in the background, and it could stop the late statement
 		return 0, io.ErrClosedPipe
 	}
-	if bytes.Contains(p, []byte("WITH seen")) && c.armed.Swap(false) {
+	isGrant := bytes.Contains(p, []byte("WITH seen")) || bytes.Contains(p, []byte(upsertText))
+	if isGrant && c.armed.Swap(false) {
 		c.broken.Store(true)
 		statement := bytes.Clone(p)
 		c.stranded <- func() []byte {
@@ -129,6 +132,7 @@ func (d database) testExpiredRowIsGranted(t *testing.T) {
 func (d database) testInvalidKeys(t *testing.T) {
 	b := open(t, d.url+"&table=invalid", locker.Config{})
 	lease := acquire(t, b, "k")
+	d.exec(t, "DELETE FROM invalid WHERE lock_key = ''")
 	d.exec(t, "INSERT INTO invalid SELECT '', version, request_id, holder, 7, ttl_ns, written_us FROM invalid")
 	tokens, err := b.InspectTokens(t.Context(), []string{"", "k", "\xff"})
 	if err != nil || tokens[0] != 0 || tokens[1] != lease.Token || tokens[2] != 0 {

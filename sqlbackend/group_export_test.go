@@ -40,6 +40,7 @@ func countShared[Request, Reply any](rules *pool.Rules[Request, Reply], shared *
 // ActBusy makes every statement join a group if it can, as if the pool were always busy. It must be
 // called before the Backend is used.
 func (b *Backend) ActBusy() {
+	b.store.sql.upsert = "" // a busy pool does not send it
 	always := func() bool { return true }
 	b.store.grantGroups.Rig().MustWait = always
 	b.store.releaseGroups.Rig().MustWait = always

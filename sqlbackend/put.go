@@ -119,7 +119,7 @@ func (s *store) putAlone(ctx context.Context, w write) (receipt, error) {
 //
 // An insert reads the floor with a shared lock. While that row is missing, InnoDB locks the gap in its
 // place, and inserts into that gap keep deadlocking. Creating the row at Open would not be enough,
-// because the table can be emptied later.
+// because the table can be emptied later. mariaDBGrant needs the row too.
 func (s *store) createFloor(c pool.Session) {
 	_, _ = c.Exec(s.sql.raiseFloor, 0, 0) // if it fails, the next deadlock leads here again
 }

@@ -37,9 +37,15 @@ package sqlbackend
 //     stamp, and writes only while the floor is below it. It is not sent for a request that has ended.
 //     [grant.sql] shows the statement, and a grant that is barred. Checks: acquire-is-idempotent,
 //     TestGroups, TestGrantNeedsTheVersionThatItHasRead, TestLateGrantIsBarred, TestPostgres.
+//   - On MariaDB, one upsert reads and grants. It locks the row, and writes it only if it is missing or
+//     its lease has ended. Its token exceeds the row's, or else the floor. It has a stamp too, and keeps
+//     the floor's row locked until it commits, so no bar or clean-up passes it. It is not used on Galera,
+//     where that lock covers one node, or where a replica would run it again. Checks: TestUpsert,
+//     TestServersWithoutUpsert.
 //   - A bar raises the floor to the stamp of such a statement that has had no reply, because it may not
 //     have read the version yet. It precedes another attempt, a release, a withdrawal and a transfer.
-//     Checks: TestLateGrantIsBarred, TestEndOfARequestBarsItsGrants.
+//     If it changes no row, it reads the floor back. Checks: TestLateGrantIsBarred,
+//     TestEndOfARequestBarsItsGrants, TestUpsert.
 //   - A renewal ignores the version, and writes a new one. It needs a row that still has its request
 //     ID, token and TTL, and has not expired. A row that its batch has skipped does not count as
 //     renewed. It never moves the row's time back, because it may have waited while a later renewal

@@ -106,10 +106,23 @@ func (s *store) Bar(ctx context.Context, g backend.Grant) error {
 			return 0, nil
 		}
 		changed, err := c.Exec(s.sql.raiseFloor, stamp, stamp)
+		if err == nil && changed == 0 {
+			err = s.checkFloor(c, stamp)
+		}
 		if err == nil {
 			s.grants.barred(stamp)
 		}
 		return changed, err
 	})
 	return s.explain(err)
+}
+
+// checkFloor returns an error unless the floor has reached a stamp. On MariaDB, a session that may not
+// write changes no row, just like one that finds the floor high enough.
+func (s *store) checkFloor(c pool.Session, stamp int64) error {
+	entries, err := queryEntries(c, s.sql.get, []byte(floorKey))
+	if err == nil && int64(entryOf(floorKey, entries).Token) < stamp {
+		return errUnconfirmed
+	}
+	return err
 }

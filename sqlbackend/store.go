@@ -33,6 +33,7 @@ type store struct {
 	grants     grants
 	durability durability
 	lostRace   backend.Finished // the requests whose grant has met a conflict
+	contended  contendedKeys
 
 	grantGroups   *pool.Grouper[backend.Grant, grantReply]
 	releaseGroups *pool.Grouper[write, struct{}]
@@ -49,6 +50,14 @@ var (
 
 // Get reads the key's row, the floor's row and a constant row.
 func (s *store) Get(ctx context.Context, key string) (casbackend.Entry, error) {
+	e, err := s.get(ctx, key)
+	if isHeld(e) {
+		s.contended.prolong(key)
+	}
+	return e, err
+}
+
+func (s *store) get(ctx context.Context, key string) (casbackend.Entry, error) {
 	if s.groupsReads() {
 		if e, err := s.readGroups.Do(ctx, key, key); err == nil { // otherwise the read below finds the reason
 			return e, nil
@@ -77,8 +86,13 @@ func entryOf(key string, entries []casbackend.Entry) casbackend.Entry {
 	return missing
 }
 
-// tokens returns the token of each key's holder, or 0 if it has none. As in casbackend, a lease is
-// held while its age is less than its TTL.
+// isHeld agrees with casbackend: a lease is held while its age is less than its TTL.
+func isHeld(e casbackend.Entry) bool {
+	age := max(0, e.Now.Sub(e.Written))
+	return age < e.TTL
+}
+
+// tokens returns the token of each key's holder, or 0 if it has none.
 func (s *store) tokens(ctx context.Context, keys []string) ([]uint64, error) {
 	tokens := make([]uint64, len(keys))
 	valid := slices.DeleteFunc(slices.Clone(keys), func(key string) bool { return backend.CheckKey(key) != nil })
@@ -95,8 +109,7 @@ func (s *store) tokens(ctx context.Context, keys []string) ([]uint64, error) {
 	}
 	held := make(map[string]uint64, len(entries))
 	for _, e := range entries {
-		age := max(0, e.Now.Sub(e.Written))
-		if age < e.TTL {
+		if isHeld(e) {
 			held[e.Key] = e.Token
 		}
 	}

@@ -80,10 +80,10 @@ var groupBudget = []target{
 	{scenario: uniqueKeys.name, figure: throughput, ratio: true, limit: 1.5},
 }
 
-// On MariaDB and MySQL, a lock takes three statements, and the peer's takes two.
+// On MariaDB, a lock takes two statements, like the peer's. On MySQL it takes three.
 var (
 	mariaDBBudget = []target{
-		{rtt: budgetRTT, scenario: uncontended.name, figure: latency, ratio: true, limit: 1.7},
+		{rtt: budgetRTT, scenario: uncontended.name, figure: latency, ratio: true, limit: 1.15},
 		{rtt: budgetRTT, scenario: uniqueKeys.name, figure: throughput, ratio: true, limit: 2.5},
 	}
 	mysqlBudget = []target{

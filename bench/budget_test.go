@@ -59,7 +59,7 @@ func TestDefaultRunCoversTables(t *testing.T) {
 		"postgres-table +2ms unique-keys throughput / upsert 1.00 at least 3",
 		"postgres-table-fsync +2ms unique-keys throughput / upsert 1.00 at least 3",
 		"postgres-table-fsync loopback unique-keys throughput / upsert 1.00 at least 1.5",
-		"mariadb +2ms uncontended median time / upsert 1.00 at most 1.7",
+		"mariadb +2ms uncontended median time / upsert 1.00 at most 1.15",
 		"mariadb +2ms unique-keys throughput / upsert 1.00 at least 2.5",
 		"mysql +2ms unique-keys throughput / upsert 1.00 at least 1.5",
 	} {

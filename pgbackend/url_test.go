@@ -51,7 +51,7 @@ func TestHosts(t *testing.T) {
 	for rawURL, want := range map[string][]string{
 		"postgres://u@h1/db":                               {"h1:5432"},
 		"postgresql://u@h1:1,h2,[::1]:3/db":                {"h1:1", "h2:5432", "[::1]:3"},
-		"postgres://u@h1:1/a%26b=c?port=":                    {"h1:1"},
+		"postgres://u@h1:1/a%26b=c?port=":                  {"h1:1"},
 		"postgres://u@[::1]/db":                            {"[::1]:5432"},
 		"postgres:///db?host=h1,h2&port=1,2":               {"h1:1", "h2:2"},
 		"postgres://u@/db?host=/run/nowhere":               {"/run/nowhere/.s.PGSQL.5432"},

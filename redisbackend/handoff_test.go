@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"net"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -291,6 +292,76 @@ func TestLostNoticeOfAHandoff(t *testing.T) {
 	if reply := p.poll(long); reply.Status != script.Queued {
 		t.Errorf("a poll behind the next holder gets %+v, want a place in the queue", reply)
 	}
+}
+
+// The release grants the lock to a waiter whose poll has had no reply.
+func TestHandoffAfterALostReply(t *testing.T) {
+	t.Parallel()
+	server := start(t)
+	queued := make(chan struct{}, 1)
+	waiter := newReceiver(t, servertest.SkipRecovery(server.URL), func(data []byte) {
+		if bytes.Contains(data, []byte("\r\nqueued\r\n")) {
+			queued <- struct{}{}
+			time.Sleep(3 * time.Second) // the poll times out after 1.5 s
+		}
+	})
+	holder := open(t, server.URL)
+	held := acquire(t, holder, request("k"))
+	waiting := make(chan answer, 1)
+	go func() {
+		lease, err := waiter.Acquire(t.Context(), patient("k"))
+		waiting <- answer{lease, err, time.Now()}
+	}()
+	servertest.Receive(t, queued)
+
+	released := time.Now()
+	release(t, holder, held)
+	handed := holding(t, holder, "k")
+	lease := granted(t, waiting, eventTimeout).lease
+	if lease.Token != handed.Token || lease.Start.Before(released) {
+		t.Errorf("the release has granted %+v, and the waiter has %+v; want it confirmed by a later poll", handed, lease)
+	}
+	release(t, waiter, lease)
+	acquire(t, holder, try("k"))
+}
+
+// The notice is lost with the server, whose successor has the grant.
+func TestHandoffOutlastsItsServer(t *testing.T) {
+	servertest.Long(t)
+	t.Parallel()
+	wantClaimed := func(t *testing.T, p *puppet, handed locker.Holding) {
+		t.Helper()
+		p.recovery.Marker = p.store.Marker("")
+		if reply := newPuppet(t, p.server, request("k")).poll(long); reply.Status != script.Queued {
+			t.Errorf("a rival gets %+v, want a place in the queue", reply)
+		}
+		if reply := p.poll(long); reply.Status != script.OK || reply.Token != handed.Token {
+			t.Errorf("the next poll gets %+v, but the release has granted %+v", reply, handed)
+		}
+	}
+	t.Run("restart", func(t *testing.T) {
+		t.Parallel()
+		server := start(t)
+		p := handTo(t, server, request("k"))
+		handed := holding(t, open(t, server.URL), "k")
+		servertest.Must(t, server.Crash(t.Context()))
+		wantClaimed(t, p, handed)
+	})
+	t.Run("promotion", func(t *testing.T) {
+		t.Parallel()
+		primary := start(t, "--repl-diskless-sync-delay", "0")
+		host, port, _ := net.SplitHostPort(primary.Addr)
+		replica := start(t, "--replicaof", host, port)
+		p := handTo(t, primary, request("k"))
+		handed := holding(t, open(t, primary.URL), "k")
+		state := p.store.StateKey("k")
+		stored, copies := do(t, primary, "get", state), direct(t, replica)
+		eventually(t, "the replica has the grant", func() bool { return copies.Get(t.Context(), state).Val() == stored })
+		servertest.Must(t, primary.Kill(t.Context()))
+		do(t, replica, "replicaof", "no", "one")
+		p.server = replica
+		wantClaimed(t, p, handed)
+	})
 }
 
 func TestClaimedHandoffIsNotRevived(t *testing.T) {

@@ -1,6 +1,7 @@
 package sqlbackend_test
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"net/url"
@@ -174,6 +175,34 @@ func (d database) testUpsertWithoutReply(t *testing.T) {
 	network.Reset()
 	gate.exec(t, "DO RELEASE_LOCK('delay')")
 	wantHeld(t, b, succeed(t, call)...)
+}
+
+// The server crashes after one upsert has committed, and while a trigger holds up another.
+func TestUpsertMeetsARestart(t *testing.T) {
+	servertest.Long(t)
+	t.Parallel()
+	d := startMariaDB(t)
+	b := d.openWithFloor(t, "crashed", locker.Config{})
+	committed := acquire(t, b, "committed")
+	d.exec(t, "CREATE TRIGGER delay AFTER INSERT ON crashed FOR EACH ROW DO GET_LOCK('delay', 600), RELEASE_LOCK('delay')")
+	gate := d.withSession(t, "")
+	gate.SetMaxOpenConns(1)
+	gate.exec(t, "DO GET_LOCK('delay', 600)")
+	req := request("k")
+	ctx, cancel := context.WithCancel(t.Context())
+	defer cancel()
+	call := startAcquire(ctx, b, req)
+	d.awaitTrigger(t, call)
+	check(t, d.server.Kill(t.Context()))
+	cancel()
+	servertest.Receive(t, call)
+	check(t, d.server.Start(t.Context()))
+
+	servertest.Eventually(t, "the request is withdrawn", func() bool {
+		return b.Release(t.Context(), locker.Lease{Key: req.Key, ID: req.ID}) == nil
+	})
+	wantFree(t, b, "k")
+	wantHeld(t, b, committed, acquire(t, b, "k"))
 }
 
 func (d database) awaitTrigger(t *testing.T, call <-chan result) {

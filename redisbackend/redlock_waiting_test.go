@@ -1,7 +1,6 @@
 package redisbackend_test
 
 import (
-	"bytes"
 	"context"
 	"fmt"
 	"net"
@@ -18,7 +17,7 @@ import (
 type unsubscribed struct{ net.Conn }
 
 func (c unsubscribed) Write(p []byte) (int, error) {
-	if bytes.Contains(p, []byte("subscribe")) {
+	if isSubscribe(p) {
 		return len(p), nil
 	}
 	return c.Conn.Write(p)

@@ -62,7 +62,7 @@ func provokeWarnings(t *testing.T) {
 func TestLoggerReceivesClientLog(t *testing.T) {
 	t.Parallel()
 	var log bytes.Buffer
-	cfg := locker.Config{Logger: slog.New(slog.NewTextHandler(&log, nil))}
+	cfg := locker.Config{Logger: slog.New(slog.NewTextHandler(&log, &slog.HandlerOptions{Level: slog.LevelDebug}))}
 	wantUnavailable(t, errOf(locker.OpenLocker(t.Context(), "etcd://"+refusingAddr(t), cfg)), "")
 	if !strings.Contains(log.String(), `component="etcd client"`) {
 		t.Errorf("log = %q", log.String())

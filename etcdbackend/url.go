@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"net"
 	"strings"
-	"sync/atomic"
 	"time"
 
 	clientv3 "go.etcd.io/etcd/client/v3"
@@ -69,8 +68,7 @@ func open(ctx context.Context, cfg locker.Config) (locker.Locker, error) {
 	if err != nil {
 		return nil, wrap(ctx, "open", "", err)
 	}
-	var opened atomic.Bool
-	config.Logger = zapLogger(cfg.Logger, &opened)
+	config.Logger = zapLogger(cfg.Logger)
 	client, err := newClient(ctx, config)
 	if err != nil {
 		return nil, wrap(ctx, "open", "", err)
@@ -89,7 +87,6 @@ func open(ctx context.Context, cfg locker.Config) (locker.Locker, error) {
 		_ = closeClient()
 		return nil, err
 	}
-	opened.Store(true)
 	b.closeClient = closeClient
 	b.conn.Supervise(dialer)
 	return b, nil

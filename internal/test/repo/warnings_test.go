@@ -27,7 +27,6 @@ var urlWarnings = []textSource{{"internal/lockurl/parse.go", "Parse"}}
 // expression. One without sources passes on a message that is checked elsewhere, or is not ours.
 var indirectWarnings = map[string][]textSource{
 	"do.go: message":                                                nil, // see warnIfUnconfirmed in messageOf
-	"etcdbackend/logger.go: e.Message":                              nil, // from etcd's client
 	"internal/command/connect.go: warning":                          urlWarnings,
 	"internal/command/log.go: record.Message":                       nil, // from the library
 	"internal/command/output.go: format":                            nil, // from advise

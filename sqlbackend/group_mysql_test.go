@@ -278,7 +278,8 @@ func (d database) testLoserOfARaceGoesFirst(t *testing.T) {
 	servertest.Eventually(t, "the retry waits", func() bool { return b.Waiting() == 3 })
 	free()
 	succeed(t, grant, release, retry)
-	if got := inSession(t, b, "SELECT GROUP_CONCAT(lock_key ORDER BY written_us) FROM queued"); got != "released,retried,granted" {
+	const order = "SELECT GROUP_CONCAT(lock_key ORDER BY written_us) FROM queued WHERE lock_key <> ''" // without the floor
+	if got := inSession(t, b, order); got != "released,retried,granted" {
 		t.Errorf("the rows were written in the order %s", got)
 	}
 }

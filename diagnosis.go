@@ -22,13 +22,16 @@ const (
 	harmlessDivisor = 30
 )
 
-// evidence is what has happened to a Lock's renewals since the last success. It only explains an
-// expiry, and decides nothing.
+// evidence is what has happened to a Lock's renewals since the last success. It only informs error
+// messages and events, and decides nothing.
 type evidence struct {
 	pendingSince time.Time // when the first renewal after the latest result began; zero if none has
 	idleSince    time.Time // when the latest renewal failed or was interrupted, unless another has begun since
 	lastError    string    // the text of the latest error that says something about the server
 }
+
+// attempted reports whether a renewal has begun since the last success.
+func (e *evidence) attempted() bool { return !e.pendingSince.IsZero() || !e.idleSince.IsZero() }
 
 // noteAttempt records that a renewal has begun.
 func (e *evidence) noteAttempt(at time.Time) {

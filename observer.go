@@ -33,6 +33,7 @@ func WithObserver(observer Observer) Option {
 
 // WithWaitEvents makes the [Observer] also receive EventWait when a call starts to wait for a key, and
 // EventWaitEnd when it stops for any reason. Their difference is the number of callers that wait now.
+// [Client.Attach] and [Client.DoAttached] send neither.
 func WithWaitEvents() Option {
 	return option(func(s *settings) error { s.waitEvents = true; return nil })
 }
@@ -46,7 +47,7 @@ type Event struct {
 	Key      string        // as the caller named it, without a slot suffix
 	Token    uint64        // zero for a wait or a failed acquire
 	Duration time.Duration // depends on Kind
-	Late     time.Duration // for EventRenew, how long the renewal had been due when it was sent
+	Late     time.Duration // how long an EventRenew had been due when it was sent; zero for a retry
 	Reason   Reason        // set for EventLoss and EventCompensate
 	Err      error         // nil on success; a *LostError for EventLoss
 	// Work is the error of the function that ran under the lock, for EventRelease and

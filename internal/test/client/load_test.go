@@ -144,24 +144,60 @@ func TestSlowObserverDoesNotDelayRenewals(t *testing.T) {
 	})
 }
 
+// lateness records Event.Late of each renewal.
+type lateness struct {
+	mu   sync.Mutex
+	late []time.Duration
+}
+
+func (l *lateness) observe(_ context.Context, e locker.Event) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if e.Kind == locker.EventRenew {
+		l.late = append(l.late, e.Late)
+	}
+}
+
+func (l *lateness) seen() []time.Duration {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return slices.Clone(l.late)
+}
+
 func TestRenewalEventSaysHowLate(t *testing.T) {
 	bubble(t, func(t *testing.T) {
-		var mu sync.Mutex
-		var late []time.Duration
-		s, c := setup(t, locker.WithObserver(func(_ context.Context, e locker.Event) {
-			mu.Lock()
-			defer mu.Unlock()
-			if e.Kind == locker.EventRenew {
-				late = append(late, e.Late)
-			}
-		}))
+		var events lateness
+		s, c := setup(t, locker.WithObserver(events.observe))
+		s.on("extend", always(travels(time.Second, 0)))
+		acquireMany(t, c, 2000)
+		s.at(ttl)
+		if worst := slices.Max(events.seen()); worst < time.Second {
+			t.Errorf("renewals that waited for each other were at most %v late", worst)
+		}
+	})
+}
+
+func TestRetryIsNotLate(t *testing.T) {
+	bubble(t, func(t *testing.T) {
+		var events lateness
+		s, c := setup(t, locker.WithObserver(events.observe))
 		s.on("extend", first(delivered, hung))
 		acquire(t, c)
 		s.at(8 * time.Second)
-		mu.Lock()
-		defer mu.Unlock()
-		equal(t, "late", late, seconds(0, 1.5))
+		equal(t, "late after a silence", events.seen(), seconds(0, 0))
 	})
+	for _, locks := range []int{1, 1000} {
+		bubble(t, func(t *testing.T) {
+			var events lateness
+			s, c := setup(t, locker.WithObserver(events.observe))
+			acquireMany(t, c, locks)
+			s.store.SetAvailable(false)
+			s.at(ttl)
+			if late := events.seen(); len(late) < 2 || slices.Max(late) > 0 {
+				t.Errorf("with %d locks in an outage, %d renewals were up to %v late", locks, len(late), slices.Max(late))
+			}
+		})
+	}
 }
 
 func TestFallingBehindIsLoggedOnce(t *testing.T) {

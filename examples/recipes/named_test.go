@@ -113,6 +113,38 @@ func restartWithNamedLock(f fleet, open newNamedLocks) error {
 	return locks.Unlock(ctx, f.key)
 }
 
+// A beforeStep is what a migration tool calls before each migration.
+type beforeStep func(locks *recipes.NamedLocks, key string) error
+
+func TestStepsEndAfterALoss(t *testing.T) {
+	recipe := func(locks *recipes.NamedLocks, key string) error { return locks.Held(key).Err() }
+	obvious := func(*recipes.NamedLocks, string) error { return nil }
+	playFaults(t, beforeStep(recipe), []fault[beforeStep]{
+		{name: "partition", play: partitionBetweenSteps, obvious: obvious, harm: errTwoHolders},
+	})
+}
+
+func partitionBetweenSteps(f fleet, check beforeStep) error {
+	ctx, p := f.t.Context(), f.start()
+	locks := recipes.NewNamedLocks(p.Client)
+	must(f.t, locks.TryLock(ctx, f.key))
+	must(f.t, check(locks, f.key))
+	p.network.Cut()
+	err := f.start().Do(ctx, f.key, func(context.Context, *locker.Lock) error {
+		if check(locks, f.key) == nil {
+			return errTwoHolders
+		}
+		return nil
+	}, locker.WithWait(patience))
+	p.network.Heal()
+	wantIs(f.t, locks.TryLock(ctx, f.key), locker.ErrHeld) // until the former holder's Unlock
+	wantIs(f.t, locks.Unlock(ctx, f.key), locker.ErrLost)
+	if locks.Held(f.key) != nil {
+		f.t.Error("Held returns a lock after Unlock")
+	}
+	return err
+}
+
 func nothing(context.Context, *locker.Lock) error { return nil }
 
 func TestNamedLocksKeepNoUnusedKey(t *testing.T) {
@@ -126,13 +158,19 @@ func TestNamedLocksKeepNoUnusedKey(t *testing.T) {
 
 		impatient, cancel := context.WithTimeout(ctx, time.Second)
 		defer cancel()
-		wantIs(t, locks.Lock(impatient, "key"), context.DeadlineExceeded)
+		err := locks.Lock(impatient, "key")
+		wantIs(t, err, context.DeadlineExceeded)
+		wantIs(t, err, locker.ErrHeld)
+		wantIs(t, locks.TryLock(ctx, "key"), locker.ErrHeld)
+		other := recipes.NewNamedLocks(newClient(t, store))
+		wantIs(t, other.TryLock(ctx, "key"), locker.ErrHeld)
 		must(t, locks.Unlock(ctx, "key"))
 		must(t, locks.Unlock(ctx, "never locked"))
 		store.SetAvailable(false)
 		wantIs(t, locks.Lock(ctx, "key"), locker.ErrUnavailable)
+		wantIs(t, locks.TryLock(ctx, "key"), locker.ErrUnavailable)
 		store.SetAvailable(true)
-		if n, held := locks.InUse(), store.Holdings(); n > 0 || len(held) > 0 {
+		if n, held := locks.InUse()+other.InUse(), store.Holdings(); n > 0 || len(held) > 0 {
 			t.Errorf("%d keys are kept, and the server has %v", n, held)
 		}
 	})

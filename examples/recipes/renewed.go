@@ -10,8 +10,8 @@ import (
 	"github.com/locker/locker"
 )
 
-// A RenewedLock is for a caller that renews by itself, as client-go's elector does. It cannot stop the work
-// after a loss, so prefer [locker.Client.Do] or [locker.Client.Lead].
+// A RenewedLock is for a caller that renews by itself, as client-go's elector does. The work learns of a loss
+// only through [RenewedLock.Lock], so prefer [locker.Client.Do] or [locker.Client.Lead].
 //
 // It has no heartbeat, and each Renew asks the server. Such a caller takes a success to mean a whole new TTL.
 // If Renew only reported that the heartbeat has kept the lock so far, the caller would outlast it in an outage.
@@ -34,6 +34,14 @@ func AcquireRenewed(ctx context.Context, client *locker.Client, key string, ttl 
 		return nil, err
 	}
 	return l, nil
+}
+
+// Lock returns the current lock. Run an elector with the context of its Bind, or the elector leads on after a
+// loss, until its own deadline. A Renew with a new TTL replaces the lock, and so cancels that context.
+func (l *RenewedLock) Lock() *locker.Lock {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return l.lock
 }
 
 func (l *RenewedLock) options(ttl time.Duration) []locker.Option {

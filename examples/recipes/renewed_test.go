@@ -126,6 +126,46 @@ func partitionLeader(f fleet, acquire acquireRenewed) error {
 	}, locker.WithWait(patience))
 }
 
+// An elector leads until it is canceled or gives up.
+type elector func(context.Context, *recipes.RenewedLock)
+
+func TestElectorStopsAfterALoss(t *testing.T) {
+	recipe := func(ctx context.Context, lock *recipes.RenewedLock) {
+		ctx, stop := lock.Lock().Bind(ctx)
+		defer stop()
+		lead(ctx, lock)
+	}
+	obvious := func(ctx context.Context, lock *recipes.RenewedLock) { lead(ctx, lock) }
+	playFaults(t, elector(recipe), []fault[elector]{
+		{name: "loss", play: deposeElector, obvious: obvious, harm: errTwoHolders},
+	})
+}
+
+// The server frees the key early. The elector must stop well before its own deadline, which is 4 s.
+func deposeElector(f fleet, run elector) error {
+	ctx, p := f.t.Context(), f.start()
+	lock, err := recipes.AcquireRenewed(ctx, p.Client, f.key, leaderTTL)
+	must(f.t, err)
+	leading, resign := context.WithCancel(ctx)
+	defer resign()
+	if f.name == "advisory" {
+		p.network.Reset()
+	} else {
+		f.revoke()
+	}
+	go func() {
+		defer resign()
+		run(leading, lock)
+	}()
+	select {
+	case <-leading.Done():
+		return nil
+	case <-time.After(leaderTTL / 2):
+		must(f.t, f.start().Do(ctx, f.key, nothing, locker.WithWait(patience)))
+		return errTwoHolders
+	}
+}
+
 func restartWithRenewedLock(f fleet, acquire acquireRenewed) error {
 	dead := f.start()
 	lock, err := acquire(f.t.Context(), dead.Client, f.key, fleetTTL)

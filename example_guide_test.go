@@ -136,7 +136,7 @@ func Example_reader() {
 	// <nil>
 }
 
-// This is the example test in docs/services.md.
+// docs/services.md links to this test, which does not wait for its minute.
 func TestJobStopsDuringOutage(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		store := membackend.NewStore()

@@ -13,15 +13,19 @@ import (
 )
 
 // An Option configures how locks are acquired and held. Options passed to [New] or [Open] are the
-// Client's defaults, and options passed to a call override them. The function that receives an
-// invalid option returns an error.
+// Client's defaults, and options passed to a call override them. Of two that conflict, such as [WithWait]
+// and [WithNoWait], or [WithHeartbeat] and [WithoutHeartbeat], the last one counts.
+//
+// The function that receives an invalid option returns an error. So it does for a margin, heartbeat or
+// warning that does not fit in the TTL, and for a minimum hold above the maximum hold.
 type Option interface {
 	DoOption
 	option() // distinguishes an Option from a DoOption
 }
 
 // A DoOption configures [Client.Do], [Client.DoAll], [Client.DoAttached] or [Client.Lead].
-// Every [Option] is a DoOption.
+// Every [Option] is a DoOption. The others cannot be a Client's defaults. To pass options to these
+// methods in a slice, make it a []DoOption.
 type DoOption interface {
 	apply(*settings) error
 }
@@ -210,7 +214,8 @@ func WithoutHeartbeat() Option {
 // busy key each get it just before their deadline, and few of them finish.
 //
 // The duration must be greater than zero. With [NoLimit], the call waits and retries until its
-// context is done. To try once, use [WithNoWait].
+// context is done. To try once, use [WithNoWait]. A Client's default WithWait also limits how long such a
+// try waits for the server's reply. To lift that limit, pass WithWait(NoLimit) before WithNoWait.
 func WithWait(d time.Duration) Option {
 	return option(func(s *settings) error {
 		if d <= 0 {
@@ -238,8 +243,8 @@ func WithNoWait() Option {
 //
 // A reader cannot become a writer or the reverse, and cannot take its key again: a writer that
 // arrived in between would block it forever. WithShared cannot be combined with [WithPermits],
-// [WithMinHold], [Client.Lead] or a job. If it is a Client's default, the Client takes no exclusive
-// locks. Without Capabilities.Shared, the error matches [errors.ErrUnsupported].
+// [WithMinHold], [Client.Lead], a ticket or a job. If it is a Client's default, the Client takes no
+// exclusive locks. Without Capabilities.Shared, the error matches [errors.ErrUnsupported].
 func WithShared() Option {
 	return option(func(s *settings) error { s.shared = true; return nil })
 }
@@ -251,7 +256,7 @@ func WithConnectWait(d time.Duration) Option {
 }
 
 // WithHolder sets the label that identifies the holder in a [HeldError] and in [Client.Inspect].
-// The default is the host name and process ID.
+// It has at most [MaxHolderLength] bytes. The default is the host name and process ID.
 func WithHolder(label string) Option {
 	label = strings.Clone(label)
 	return option(func(s *settings) error {
@@ -288,7 +293,8 @@ func WithMaxHold(d time.Duration) Option {
 
 // WithWarning calls warn in its own goroutine when renewals are failing and the lock's deadline is
 // no more than before away. It does not call warn again until a renewal has succeeded. With
-// [WithoutHeartbeat], it calls warn whenever the deadline comes that close.
+// [WithoutHeartbeat], it calls warn whenever the deadline comes that close. Use it to let the work save
+// its progress.
 func WithWarning(before time.Duration, warn func(*Lock)) Option {
 	return option(func(s *settings) error {
 		if before <= 0 || warn == nil {

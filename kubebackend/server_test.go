@@ -97,12 +97,18 @@ func (c cluster) mustDo(t *testing.T, method, path, body string) []byte {
 	return reply
 }
 
+func readManual(t *testing.T) []byte {
+	t.Helper()
+	page, err := os.ReadFile("../docs/kubernetes.md")
+	servertest.Must(t, err)
+	details, err := os.ReadFile("../docs/internals/kubernetes.md")
+	servertest.Must(t, err)
+	return append(page, details...)
+}
+
 // applyManifests creates every object in the documentation, and returns the URL of its account.
 func (c cluster) applyManifests(t *testing.T) string {
-	page, err := os.ReadFile("../docs/kubernetes.md")
-	if err != nil {
-		t.Fatal(err)
-	}
+	page := readManual(t)
 	c.mustDo(t, http.MethodPost, "/api/v1/namespaces", "metadata: {name: documented}")
 	header := regexp.MustCompile(`^apiVersion: (\S+)\nkind: (\S+)`)
 	for _, block := range regexp.MustCompile("(?s)```yaml\n(.*?)```").FindAllStringSubmatch(string(page), -1) {
@@ -162,9 +168,7 @@ func (c cluster) testPermissions(t *testing.T) {
 
 // testNamedLeases uses the documented Role and the documented command for a Lease's name.
 func (c cluster) testNamedLeases(t *testing.T) {
-	page, err := os.ReadFile("../docs/kubernetes.md")
-	servertest.Must(t, err)
-	script := regexp.MustCompile("(?s)```sh\n(key=.*?)```").FindSubmatch(page)[1]
+	script := regexp.MustCompile("(?s)```sh\n(key=.*?)```").FindSubmatch(readManual(t))[1]
 	name, err := exec.CommandContext(t.Context(), "sh", "-c", string(script)).Output()
 	if want := kubebackend.LeaseName("scheduler") + "\n"; err != nil || string(name) != want {
 		t.Errorf("the documented command prints %q, %v; want %q", name, err, want)

@@ -1,6 +1,7 @@
 // Package membackend keeps locks in this process's memory. It is a small implementation of
 // [locker.Locker] and a test double for programs that use locks. It works in [testing/synctest]
-// bubbles.
+// bubbles. If Go 1.26's race detector crashes there when many locks end at once
+// (https://go.dev/issue/78156), use go test -cpu 1.
 //
 // A [Store] plays the server, and a [Backend] one client's connection to it. Backends that share a
 // Store exclude each other as separate processes would. Waiters are served in FIFO order, and
@@ -19,7 +20,8 @@
 // Importing the package registers the scheme "mem". The URL mem://NAME opens the store with that
 // name, which is created on first use and lasts until the process exits. It has no parameters.
 // Give each test its own name or Store: a second synctest bubble would find the first one's records
-// and locks, and could deadlock.
+// and locks, and could deadlock. Tokens start again in each Store, so a test on a lasting database
+// must first empty the guard's table.
 //
 // # Assumptions
 //

@@ -31,7 +31,8 @@ const GuardTable = `CREATE TABLE IF NOT EXISTS locker_guards (
 //
 // Other writers with the same key wait until the transaction ends, even if they have the same token.
 // Above READ COMMITTED they then fail with a serialization error. The example for workers shows how
-// one holder can write in parallel.
+// one holder can write in parallel. They must use the lock's context. Otherwise they go on after a loss,
+// and the next holder never gets its turn.
 //
 // Set idle_in_transaction_session_timeout to about the TTL so that a frozen writer cannot block the
 // others. That does not end one that freezes during COPY or a large result; pg_terminate_backend does.

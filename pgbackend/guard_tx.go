@@ -37,7 +37,7 @@ type TxBeginner interface {
 // outer one. On a single connection, it commits the outer one's work.
 //
 // The guard's row is found by the key alone, without the URL's prefix. So services that share a
-// database must use different keys.
+// database must use different keys. The row must stay, or the guard accepts stale tokens again.
 //
 // A commit that returns an error may still take effect. The next holder's GuardedTx waits for its
 // outcome, so fn should read whether its work is already done.

@@ -23,10 +23,10 @@
 //	region          overrides the configured region
 //	endpoint        the URL of a compatible server
 //	path_style      true puts the bucket in the path; the default is true only with an endpoint
-//	poll            Options.PollInterval
-//	clock_skew      Options.ClockSkew
+//	poll            Options.PollInterval, 1s by default: how late a waiter can get a free lock
+//	clock_skew      Options.ClockSkew, 1s by default
 //	cleanup         Options.Cleanup
-//	sse             Options.Encryption
+//	sse             Options.Encryption: AES256, aws:kms or aws:kms:dsse
 //	sse_kms_key_id  Options.KMSKeyID
 //
 // [The guide] has the IAM policy and the number of billed requests.

@@ -33,7 +33,8 @@ type TxBeginner interface {
 // outer one. On a single connection, it commits the outer one's work.
 //
 // The guard's row is found by the key alone, without the URL's prefix. So services that share a
-// database must use different keys.
+// database must use different keys. The row must stay, or the guard accepts stale tokens again. Every
+// writer must find the same table, whatever its search_path or default database.
 //
 // If the context ends before the commit, a call on a [*sql.Conn] waits for the rollback. The Conn may
 // then be closed, as after an interrupted statement. Its session then ends, and does not return to the pool.
@@ -51,7 +52,8 @@ func GuardedTx(ctx context.Context, db TxBeginner, dialect Dialect, lock *locker
 
 // GuardedTxAll is like [GuardedTx] for the locks that [locker.Client.DoAll] passes to its work. It presents
 // every token before it calls fn, in the order of the keys, so that opposite transfers do not
-// deadlock. The map must not be empty.
+// deadlock. The map must not be empty. To retry a transfer whose commit has failed, let its transaction
+// record an ID, and check for that first.
 func GuardedTxAll(ctx context.Context, db TxBeginner, dialect Dialect, locks map[string]*locker.Lock, fn func(context.Context, *sql.Tx) error) error {
 	ordered, err := backend.LocksToGuard(string(dialect), locks)
 	if err != nil {

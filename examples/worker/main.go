@@ -1,4 +1,4 @@
-// Worker is the program in the guide. It runs a long job under a lock, and shuts down cleanly on SIGTERM.
+// Worker runs a long job under a lock, and shuts down cleanly on SIGTERM.
 //
 //	LOCKER_URL=redis://localhost:6379 go run ./examples/worker
 package main

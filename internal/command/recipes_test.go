@@ -19,8 +19,9 @@ func schedulerRecipes(t *testing.T) map[string]string {
 		text, _, _ = strings.Cut(text, to)
 		return text
 	}
+	_, cron, _ := strings.Cut(recipe(t, "guide.md", "A nightly backup"), "* * * ")
 	return map[string]string{
-		"cron":    between("cron", "* * * ", "\n"),
+		"cron":    strings.ReplaceAll(strings.TrimSpace(cron), "backup", "report"),
 		"systemd": between("systemd", "ExecStart=/usr/local/bin/", "\nKillMode="),
 		"CronJob": strings.NewReplacer(",", "", "\n", "").Replace(between("CronJob", "command: [", "]")),
 	}

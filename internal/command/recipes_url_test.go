@@ -22,7 +22,7 @@ func commandsForSeveralHosts(t *testing.T) []string {
 	t.Helper()
 	commands := []string{schedulerRecipes(t)["CronJob"]}
 	localDemo := recipe(t, "operating.md", "Try it")
-	for _, page := range []string{"jobs.md", "operating.md", "sql.md"} {
+	for _, page := range []string{"guide.md", "jobs.md", "operating.md", "pitfalls.md", "sql.md"} {
 		text, err := os.ReadFile("../../docs/" + page)
 		servertest.Must(t, err)
 		blocks := codeBlock.FindAllString(strings.Replace(string(text), localDemo, "", 1), -1)
@@ -41,7 +41,7 @@ func TestRecipesFailWithoutTheirURL(t *testing.T) {
 	t.Parallel()
 	j := newRecorded(t)
 	j.prints("locker acquire --key deploy --hold 1m >valid-ticket", 0, "")
-	for _, name := range []string{"backup", "export", "import", "import.sh", "migrate", "reconcile", "report", "roll-out"} {
+	for _, name := range []string{"backup", "import", "import.sh", "migrate", "psql", "report", "roll-out"} {
 		j.write(name, "#!/bin/sh\n")
 	}
 	for _, command := range commandsForSeveralHosts(t) {
@@ -49,7 +49,6 @@ func TestRecipesFailWithoutTheirURL(t *testing.T) {
 			t.Errorf("the recipe has --url: %s", command)
 			continue
 		}
-		command = strings.NewReplacer(" &&", "", "/opt/app/", "./").Replace(command)
 		for _, loseURL := range []string{"unset LOCKER_URL", "LOCKER_URL="} {
 			s := j.start("PATH=$PWD:$PATH; cp valid-ticket ticket; " + loseURL + "; " + command)
 			s.ends(exitUsage, "LOCKER_URL names no backend")

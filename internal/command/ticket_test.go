@@ -5,7 +5,6 @@ package command
 import (
 	"fmt"
 	"path/filepath"
-	"strconv"
 	"strings"
 	"syscall"
 	"testing"
@@ -85,7 +84,7 @@ func TestLabelSurvivesAStep(t *testing.T) {
 func pipeline(t *testing.T) (j recorded, steps []string) {
 	t.Helper()
 	j = newRecorded(t)
-	j.write("migrate", "#!/bin/sh\n[ -z \"$HANG\" ] || { echo $PPID >pid; exec sleep 20; }; echo migrated")
+	j.write("migrate", "#!/bin/sh\n[ -z \"$HANG\" ] || { echo $$ >pid; exec sleep 20; }; echo migrated")
 	j.write("roll-out", "#!/bin/sh\necho rolled out")
 	steps = strings.Split(recipe(t, "operating.md", "Pipelines"), "\n\n")
 	if len(steps) != 3 {
@@ -109,12 +108,11 @@ func TestPipelineStepIsKilled(t *testing.T) {
 	t.Parallel()
 	j, steps := pipeline(t)
 	j.prints(steps[0], 0, "")
-	j.start("export HANG=1\n" + strings.Replace(steps[1], "locker run", "locker run --ttl 6s "+noGrace, 1))
-	pid, err := strconv.Atoi(j.await("pid"))
-	servertest.Must(t, err)
-	j.start(steps[1]).ends(exitHeld, "migrate was not started")
-	signalTo(t, pid, syscall.SIGKILL)
-	j.start(strings.Replace(steps[1], "locker run", "locker run --wait 25s", 1)).ends(exitLost, "migrate was not started")
+	killed := j.start("export HANG=1\n" + strings.Replace(steps[1], "locker run", "exec locker run --ttl 6s "+noGrace, 1))
+	j.await("pid")
+	j.start(steps[1]).ends(exitHeld, "was not started")
+	signalTo(t, killed.Process.Pid, syscall.SIGKILL)
+	j.start(strings.Replace(steps[1], "locker run", "locker run --wait 25s", 1)).ends(exitLost, "was not started")
 	j.start(steps[2]).ends(exitLost, "has expired")
 }
 

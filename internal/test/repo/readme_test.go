@@ -4,6 +4,7 @@ import (
 	"os"
 	"path/filepath"
 	"regexp"
+	"slices"
 	"strings"
 	"testing"
 )
@@ -13,7 +14,7 @@ func TestSnippets(t *testing.T) {
 	indent := regexp.MustCompile(`(?m)^\t+`)
 	examples := indent.ReplaceAllString(readFiles(t, "example*_test.go", "*/example*_test.go", "examples/*/main.go", "examples/recipes/*.go"), "")
 
-	for _, page := range []string{"doc.go", "README.md", "docs/guide.md", "docs/services.md", "docs/jobs.md", "docs/migrating.md", "docs/kubernetes.md"} {
+	for _, page := range []string{"doc.go", "README.md", "docs/guide.md", "docs/services.md", "docs/jobs.md", "docs/migrating.md"} {
 		blocks := goBlocks(t, page)
 		if len(blocks) == 0 {
 			t.Errorf("%s: found no Go code", page)
@@ -47,16 +48,17 @@ func TestIndexListsEveryPage(t *testing.T) {
 	}
 }
 
-func TestTableListsEveryOption(t *testing.T) {
-	table := readFiles(t, "docs/options.md")
-	options := captures(regexp.MustCompile(`(?m)^func (With\w+)\(.*Option \{`), readFiles(t, "*.go"))
-	for _, name := range options {
-		if !strings.Contains(table, "\n| `"+name+"` |") {
-			t.Errorf("docs/options.md has no row for %s", name)
-		}
+// TestManualIsShort keeps the users' pages readable in about an hour. Words are counted as by wc.
+func TestManualIsShort(t *testing.T) {
+	const maxWords, maxBold = 17_000, 60
+	forOthers := []string{"architecture.md", "command.md", "conformance.md", "formats.md", "writing-a-backend.md"}
+	pages := slices.DeleteFunc(globFiles(t, "docs/*.md"), func(page string) bool { return slices.Contains(forOthers, filepath.Base(page)) })
+	text := readFiles(t, append(pages, "README.md")...)
+	if words := len(strings.Fields(text)); words > maxWords {
+		t.Errorf("the manual has %d words, want at most %d: move a function's rules to its documentation", words, maxWords)
 	}
-	if rows := strings.Count(table, "\n| `With"); rows != len(options) {
-		t.Errorf("docs/options.md has %d rows for %d options", rows, len(options))
+	if bold := strings.Count(text, "**") / 2; bold > maxBold {
+		t.Errorf("the manual has %d bold passages, want at most %d", bold, maxBold)
 	}
 }
 

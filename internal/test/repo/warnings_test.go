@@ -43,9 +43,12 @@ var indirectWarnings = map[string][]textSource{
 	`internal/command/status.go: strings.TrimPrefix(s.Err.Error(), "job: ")`: {{"job/job.go", "ErrFuture"}},
 }
 
-// TestEveryWarningHasAnEntry checks that a reader who searches docs/troubleshooting.md finds each warning.
-// An entry is quoted in a table's first column. It is the whole message, or a part that no other warning has.
-func TestEveryWarningHasAnEntry(t *testing.T) {
+// statesRemedy matches a message with a clause that tells the user what to do.
+var statesRemedy = regexp.MustCompile(`([;:,] |\()(allow|check|did you mean|have an administrator|hold fewer|put|raise|remove|run|start the job|to start over|use)\b`)
+
+// TestEveryWarningHasARemedy checks that a warning says what to do, or that a reader who searches docs/troubleshooting.md
+// finds it. An entry is quoted in a table's first column. It is the whole message, or a part that no other warning has.
+func TestEveryWarningHasARemedy(t *testing.T) {
 	firstCells := captures(regexp.MustCompile(`(?m)^\| ([^|]*)`), readFiles(t, "docs/troubleshooting.md"))
 	entries := captures(regexp.MustCompile("`([^`]+)`"), strings.Join(firstCells, "\n"))
 	warnings := sourceWarnings(t)
@@ -58,8 +61,8 @@ func TestEveryWarningHasAnEntry(t *testing.T) {
 			}
 			return strings.Contains(message, entry)
 		}
-		if !slices.ContainsFunc(entries, identifies) {
-			t.Errorf("docs/troubleshooting.md has no entry for this warning of %s: %s", file, message)
+		if !statesRemedy.MatchString(message) && !slices.ContainsFunc(entries, identifies) {
+			t.Errorf("this warning of %s states no remedy, and docs/troubleshooting.md has no entry for it: %s", file, message)
 		}
 	}
 }

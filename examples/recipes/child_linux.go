@@ -1,6 +1,7 @@
 package recipes
 
 import (
+	"cmp"
 	"os/exec"
 	"runtime"
 	"syscall"
@@ -10,10 +11,12 @@ import (
 // context, which kills the program if the lock is lost. RunChild also has the kernel kill it if this process dies.
 //
 // Neither reaches the program's own children, or a setuid program such as sudo, and a child goes on while this
-// process is frozen. So put a shell script under "locker run" instead.
+// process is frozen. So put a shell script under "locker run" instead. If cmd's output is a pipe, set its
+// WaitDelay, or such a grandchild keeps RunChild from returning.
 func RunChild(cmd *exec.Cmd) error {
 	runtime.LockOSThread() // the signal is sent when the thread that started the child ends
 	defer runtime.UnlockOSThread()
-	cmd.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
+	cmd.SysProcAttr = cmp.Or(cmd.SysProcAttr, &syscall.SysProcAttr{})
+	cmd.SysProcAttr.Pdeathsig = syscall.SIGKILL
 	return cmd.Run()
 }

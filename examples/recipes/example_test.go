@@ -22,7 +22,11 @@ func ExampleNamedLocks_Held() {
 	locks := recipes.NewNamedLocks(client)
 
 	run := func(migration string) error {
-		if err := locks.Held("migrations").Err(); err != nil {
+		lock := locks.Held("migrations")
+		if lock == nil {
+			return errors.New("not locked")
+		}
+		if err := lock.Err(); err != nil {
 			return err
 		}
 		fmt.Println("running", migration)
@@ -69,18 +73,24 @@ func ExampleRenewedLock_Lock() {
 		panic(err)
 	}
 	defer client.Close()
-	lease, err := recipes.AcquireRenewed(ctx, client, "leader", 15*time.Second)
-	if err != nil {
-		panic(err)
-	}
-	runElector := func(ctx context.Context) {
-		store.Lose("leader", locker.ReasonTaken)
-		<-ctx.Done()
-		fmt.Println("deposed:", errors.Is(context.Cause(ctx), locker.ErrLost))
+	electing, stopElector := context.WithCancel(ctx) // for the elector's Run
+	defer stopElector()
+
+	// The elector calls this to take the lease.
+	acquire := func(ctx context.Context) (*recipes.RenewedLock, error) {
+		lease, err := recipes.AcquireRenewed(ctx, client, "leader", 15*time.Second)
+		if err != nil {
+			return nil, err
+		}
+		context.AfterFunc(lease.Lock().Context(), stopElector)
+		return lease, nil
 	}
 
-	leading, stop := lease.Lock().Bind(ctx)
-	defer stop()
-	runElector(leading)
-	// Output: deposed: true
+	if _, err := acquire(electing); err != nil {
+		panic(err)
+	}
+	store.Lose("leader", locker.ReasonTaken)
+	<-electing.Done()
+	fmt.Println("the elector is canceled")
+	// Output: the elector is canceled
 }

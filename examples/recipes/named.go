@@ -32,8 +32,8 @@ type namedLock struct {
 	lock  *locker.Lock // the holder's, or nil
 }
 
-// NewNamedLocks returns the locks of a Client. All goroutines of a process must share the result. If your
-// callers choose the keys, give those a prefix.
+// NewNamedLocks returns the locks of a Client. All goroutines of a process must share the result. If a key
+// comes from a request, add a prefix to it, so that it cannot name one of your other locks.
 // The Client's default options apply, so with WithMaxHold or WithoutHeartbeat a lock can end during the work.
 func NewNamedLocks(client *locker.Client) *NamedLocks {
 	return &NamedLocks{client: client, keys: make(map[string]*namedLock)}

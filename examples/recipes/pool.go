@@ -13,7 +13,10 @@ import (
 )
 
 // ItemsTable creates the list of a [Pool], in PostgreSQL. An item is pending until it has a result.
-const ItemsTable = `CREATE TABLE items (id bigint PRIMARY KEY, input text NOT NULL, result text, fence bigint NOT NULL DEFAULT 0)`
+const ItemsTable = `
+CREATE TABLE items (id bigint PRIMARY KEY, input text NOT NULL, result text, fence bigint NOT NULL DEFAULT 0);
+CREATE INDEX ON items (id) WHERE result IS NULL;
+`
 
 // A Pool is one process's part of the workers that share the table [ItemsTable].
 type Pool struct {
@@ -21,11 +24,11 @@ type Pool struct {
 	DB     *sql.DB
 
 	// Process computes an item's result. It is called again after an error, a crash or a lost lock, so it must be
-	// safe to repeat. Only one result is stored.
+	// safe to repeat. Only one result is stored. To give up on an item, return a result that says so.
 	Process func(ctx context.Context, input string) (string, error)
 }
 
-// errNotPending means that another worker has finished an item, or taken it over, since it was listed.
+// errNotPending means that another worker has finished an item since it was listed.
 var errNotPending = errors.New("the item is no longer pending")
 
 // Run works on pending items until stopping is done. It then gives the running items grace to finish, and shuts
@@ -50,10 +53,7 @@ func (p *Pool) work(stopping context.Context) {
 			slog.Error("cannot work on items", "error", err)
 		}
 		if finished == 0 {
-			select {
-			case <-time.After(time.Second):
-			case <-stopping.Done():
-			}
+			pause(stopping, time.Second)
 		}
 	}
 }
@@ -75,7 +75,8 @@ func (p *Pool) tryPending(stopping context.Context) (finished int, err error) {
 		case errors.Is(err, locker.ErrClosed), errors.Is(err, locker.ErrUnavailable):
 			return finished, err
 		default:
-			slog.Error("item failed", "id", id, "error", err) // it stays pending
+			slog.Error("item failed", "id", id, "error", err) // it is tried again, unless it has a result
+			pause(stopping, 100*time.Millisecond)             // spares a service that is down
 		}
 	}
 	return finished, nil
@@ -102,14 +103,16 @@ func (p *Pool) pending(ctx context.Context) ([]int64, error) {
 // finish runs under the item's lock.
 func (p *Pool) finish(ctx context.Context, id int64, token uint64) error {
 	// The list may be stale, so read the item again. The same statement shuts out former holders.
-	const claim = "UPDATE items SET fence = $1 WHERE id = $2 AND fence <= $1 AND result IS NULL RETURNING input"
+	const claim = "UPDATE items SET fence = GREATEST(fence, $1) WHERE id = $2 AND result IS NULL RETURNING input, fence"
 	var input string
-	err := p.DB.QueryRowContext(ctx, claim, token, id).Scan(&input)
-	if errors.Is(err, sql.ErrNoRows) {
+	var fence uint64
+	switch err := p.DB.QueryRowContext(ctx, claim, token, id).Scan(&input, &fence); {
+	case errors.Is(err, sql.ErrNoRows):
 		return errNotPending
-	}
-	if err != nil {
+	case err != nil:
 		return err
+	case fence > token:
+		return locker.ErrStaleToken // a later holder has claimed the item
 	}
 	result, err := p.Process(ctx, input)
 	if err != nil {
@@ -118,7 +121,16 @@ func (p *Pool) finish(ctx context.Context, id int64, token uint64) error {
 	const store = "UPDATE items SET result = $3 WHERE id = $2 AND fence = $1 RETURNING id"
 	err = p.DB.QueryRowContext(ctx, store, token, id, result).Scan(&id)
 	if errors.Is(err, sql.ErrNoRows) {
-		return locker.ErrStaleToken // a later holder has claimed the item
+		return locker.ErrStaleToken
 	}
 	return err
+}
+
+func pause(ctx context.Context, d time.Duration) {
+	timer := time.NewTimer(d)
+	defer timer.Stop()
+	select {
+	case <-timer.C:
+	case <-ctx.Done():
+	}
 }

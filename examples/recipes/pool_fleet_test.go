@@ -61,7 +61,7 @@ func runWorkerProcess(t *testing.T) {
 	t.Helper()
 	stopping, stop := signal.NotifyContext(t.Context(), syscall.SIGTERM)
 	defer stop()
-	client, err := locker.Open(stopping, os.Getenv(locksVariable), locker.WithTTL(fleetTTL))
+	client, err := locker.Open(stopping, os.Getenv(locksVariable), locker.WithTTL(2*fleetTTL))
 	must(t, err)
 	db, err := sql.Open("pgx", os.Getenv(itemsVariable))
 	must(t, err)

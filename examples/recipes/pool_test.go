@@ -3,6 +3,8 @@ package recipes_test
 import (
 	"context"
 	"database/sql"
+	"errors"
+	"slices"
 	"testing"
 	"time"
 
@@ -102,6 +104,28 @@ func TestPoolRejectsAFormerHoldersResult(t *testing.T) {
 	close(proceed)
 	must(t, stop())
 	list.want(1, "items WHERE result = 'successor'")
+}
+
+func TestPoolLeavesAnItemOfALaterHolder(t *testing.T) {
+	list := newItemList(t, 1)
+	list.exec("UPDATE items SET fence = 3")
+	var tokens []uint64
+	client, err := locker.New(membackend.NewStore().Locker(), locker.WithObserver(func(_ context.Context, e locker.Event) {
+		if e.Kind == locker.EventRelease && errors.Is(e.Work, locker.ErrStaleToken) {
+			tokens = append(tokens, e.Token)
+		}
+	}))
+	must(t, err)
+	calls := 0
+	stop := list.runPool(client, patience, func(context.Context, string) (string, error) {
+		calls++
+		return "done", nil
+	})
+	list.awaitResults()
+	must(t, stop())
+	if calls != 1 || !slices.Equal(tokens, []uint64{1, 2}) {
+		t.Errorf("Process was called %d times, and the tokens %v were stale; want one call, after tokens 1 and 2", calls, tokens)
+	}
 }
 
 func TestPoolCancelsWorkThatOutlastsItsGrace(t *testing.T) {

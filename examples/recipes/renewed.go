@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/locker/locker"
@@ -19,8 +20,9 @@ type RenewedLock struct {
 	client *locker.Client
 	opts   []locker.Option
 
-	mu       sync.Mutex
-	lock     *locker.Lock
+	lock atomic.Pointer[locker.Lock] // replaced under mu
+
+	mu       sync.Mutex // held during a request
 	ttl      time.Duration
 	detached locker.Ticket // set if a change of the TTL has failed halfway
 }
@@ -28,21 +30,17 @@ type RenewedLock struct {
 // AcquireRenewed is like [locker.Client.Acquire], but the lock expires after ttl unless it is renewed.
 func AcquireRenewed(ctx context.Context, client *locker.Client, key string, ttl time.Duration, opts ...locker.Option) (*RenewedLock, error) {
 	l := &RenewedLock{client: client, opts: slices.Clone(opts), ttl: ttl}
-	var err error
-	l.lock, err = client.Acquire(ctx, key, l.options(ttl)...)
+	lock, err := client.Acquire(ctx, key, l.options(ttl)...)
 	if err != nil {
 		return nil, err
 	}
+	l.lock.Store(lock)
 	return l, nil
 }
 
-// Lock returns the current lock. Run an elector with the context of its Bind, or the elector leads on after a
-// loss, until its own deadline. A Renew with a new TTL replaces the lock, and so cancels that context.
-func (l *RenewedLock) Lock() *locker.Lock {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	return l.lock
-}
+// Lock returns the current lock. Cancel an elector when the lock's context ends, or it leads on after a loss,
+// until its own deadline. A Renew with a new TTL replaces the lock, and so ends that context too.
+func (l *RenewedLock) Lock() *locker.Lock { return l.lock.Load() }
 
 func (l *RenewedLock) options(ttl time.Duration) []locker.Option {
 	return slices.Concat(l.opts, []locker.Option{locker.WithoutHeartbeat(), locker.WithTTL(ttl)})
@@ -57,10 +55,10 @@ func (l *RenewedLock) Renew(ctx context.Context, ttl time.Duration) error {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if ttl == l.ttl {
-		return l.lock.Extend(ctx)
+		return l.Lock().Extend(ctx)
 	}
 	err := l.changeTTL(ctx, ttl)
-	if err != nil && l.lock.Err() != nil {
+	if err != nil && l.Lock().Err() != nil {
 		return fmt.Errorf("%w: %w", locker.ErrLost, err)
 	}
 	return err
@@ -74,7 +72,7 @@ func (l *RenewedLock) changeTTL(ctx context.Context, ttl time.Duration) error {
 	if ttl < locker.MinTTL || ttl > locker.MaxTTL {
 		return fmt.Errorf("invalid TTL %v", ttl)
 	}
-	ticket, err := l.lock.Detach(ctx, l.ttl) // if Attach fails, the key is kept as after any other renewal
+	ticket, err := l.Lock().Detach(ctx, l.ttl) // if Attach fails, the key is kept as after any other renewal
 	if err != nil {
 		return err
 	}
@@ -84,7 +82,8 @@ func (l *RenewedLock) changeTTL(ctx context.Context, ttl time.Duration) error {
 		l.detached = ticket
 		return err
 	}
-	l.lock, l.ttl = lock, ttl
+	l.lock.Store(lock)
+	l.ttl = ttl
 	return nil
 }
 
@@ -98,5 +97,5 @@ func (l *RenewedLock) Release(ctx context.Context) error {
 		defer cancel()
 		return l.client.Break(ctx, l.detached.Key(), l.detached.Token())
 	}
-	return l.lock.Release(ctx)
+	return l.Lock().Release(ctx)
 }

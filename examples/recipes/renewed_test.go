@@ -131,8 +131,9 @@ type elector func(context.Context, *recipes.RenewedLock)
 
 func TestElectorStopsAfterALoss(t *testing.T) {
 	recipe := func(ctx context.Context, lock *recipes.RenewedLock) {
-		ctx, stop := lock.Lock().Bind(ctx)
-		defer stop()
+		ctx, stopElector := context.WithCancel(ctx)
+		defer stopElector()
+		context.AfterFunc(lock.Lock().Context(), stopElector)
 		lead(ctx, lock)
 	}
 	obvious := func(ctx context.Context, lock *recipes.RenewedLock) { lead(ctx, lock) }

@@ -40,5 +40,6 @@ func TestBackupRecipe(t *testing.T) {
 	for range 2 {
 		j.prints(env+line, 0, "")
 		j.prints("ls backups | wc -l; gzip -dc backups/app-????-??-??.sql.gz | grep -cx '[0-9]\\+' && "+status, 0, "1\n1000\n")
+		j.prints(env+"psql -Xq app -c 'INSERT INTO orders VALUES (0)'", 0, "") // another dump would have it
 	}
 }

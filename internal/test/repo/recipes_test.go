@@ -24,15 +24,19 @@ func TestLongJobRecipesRaiseTheTTL(t *testing.T) {
 func TestRecipesKeepPipesInsideTheJob(t *testing.T) {
 	var (
 		codeBlock = regexp.MustCompile("(?s)```.*?```")
-		quoted    = regexp.MustCompile(`'[^']*'|"[^"]*"`)
+		quoted    = regexp.MustCompile(`(?s:-c '.*?')|"[^"\n]*"|'[^'\n]*'`)
 		command   = regexp.MustCompile(`locker run (?:.*\\\n)*.*`)
 	)
-	blocks := codeBlock.FindAllString(readFiles(t, "README.md", "docs/*.md", "docs/internals/*.md"), -1)
-	for _, block := range blocks {
-		for _, line := range command.FindAllString(quoted.ReplaceAllString(block, "QUOTED"), -1) {
-			if strings.ContainsAny(line, "|>&;") {
-				t.Errorf("a part of this recipe is outside the job: %s", line)
-			}
+	var lines []string
+	for _, block := range codeBlock.FindAllString(readFiles(t, "README.md", "docs/*.md", "docs/internals/*.md"), -1) {
+		lines = append(lines, command.FindAllString(quoted.ReplaceAllString(block, "QUOTED"), -1)...)
+	}
+	if len(lines) == 0 {
+		t.Error("found no recipe")
+	}
+	for _, line := range lines {
+		if strings.ContainsAny(line, "|>&;") {
+			t.Errorf("a part of this recipe is outside the job: %s", line)
 		}
 	}
 }

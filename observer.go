@@ -39,6 +39,9 @@ func WithWaitEvents() Option {
 }
 
 // Event describes something that has just happened to a lock. Fields may be added.
+//
+// Late rises while renewals wait for the processor, or for the replies to other renewals. If that lasts, the
+// Client is overloaded.
 type Event struct {
 	Kind     EventKind
 	Op       Operation     // the method that requested the lock

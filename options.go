@@ -13,8 +13,8 @@ import (
 )
 
 // An Option configures how locks are acquired and held. Options passed to [New] or [Open] are the
-// Client's defaults, and options passed to a call override them. Of two that conflict, such as [WithWait]
-// and [WithNoWait], or [WithHeartbeat] and [WithoutHeartbeat], the last one counts.
+// Client's defaults, and options passed to a call override them. Of [WithWait] and [WithNoWait], the last
+// one counts, and likewise of [WithHeartbeat] and [WithoutHeartbeat].
 //
 // The function that receives an invalid option returns an error. So it does for a margin, heartbeat or
 // warning that does not fit in the TTL, and for a minimum hold above the maximum hold.

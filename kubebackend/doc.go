@@ -13,8 +13,9 @@
 //
 //	kubernetes://[NAMESPACE][?PARAMETERS]
 //
-// In a pod, the backend uses the service account, and its namespace by default. Elsewhere, run
-// kubectl proxy and set server, or pass a client from client-go to [New].
+// In a pod, the backend uses the service account, and its namespace by default. It follows the
+// account's rotating token and certificate authority. Elsewhere, run kubectl proxy and set server, or
+// pass a client from client-go to [New].
 //
 //	server      the API server, such as http://127.0.0.1:8001; the pod's credentials are then not used
 //	token_file  a file with a bearer token, read for each request; in a pod, ca.crt and namespace

@@ -33,16 +33,18 @@ func WantFeatures(t *testing.T, page, row string, l locker.Locker) {
 	}
 }
 
-// documentedCells returns the cells of a row in all tables, by the name of their column.
+// documentedCells returns the cells of a row in all tables whose first column is "Backend", by the name of their column.
 func documentedCells(page, row string) map[string]string {
 	byColumn := map[string]string{}
 	var columns []string
 	for line := range strings.Lines(notInCell.ReplaceAllString(page, "")) {
 		cells := strings.Split(strings.Trim(line, "| \n"), " | ")
-		switch cells[0] {
-		case "Backend":
+		switch {
+		case cells[0] == "Backend":
 			columns = cells
-		case row:
+		case !strings.HasPrefix(line, "|"): // the table has ended
+			columns = nil
+		case cells[0] == row && columns != nil:
 			for i, cell := range cells {
 				byColumn[columns[i]] = cell
 			}

@@ -2,6 +2,7 @@ package sqlbackend_test
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"errors"
 	"io"
@@ -146,7 +147,6 @@ func testKeyRetrieval(t *testing.T, d database) {
 	d.exec(t, "CREATE USER app IDENTIFIED WITH caching_sha2_password BY 'secret'")
 	d.exec(t, "GRANT ALL ON test.* TO app")
 	acquire(t, open(t, d.url, locker.Config{}), "k")
-	url := "mysql://app:secret@" + d.server.Addr + "/test?"
 	ca := filepath.Join(filepath.Dir(d.server.Socket), "data", "ca.pem")
 
 	var fetched atomic.Bool
@@ -157,19 +157,20 @@ func testKeyRetrieval(t *testing.T, d database) {
 		return nil
 	})
 	for _, tt := range []struct {
-		query            string
+		host, query      string // the host is the server's address by default
 		refused, fetches bool
 	}{
 		{query: "allowPublicKeyRetrieval=false", refused: true},
 		{query: "allowPublicKeyRetrieval=false&useSSL=false", refused: true},
 		{query: "allowPublicKeyRetrieval=false&ssl-mode=REQUIRED"},
 		{query: "allowPublicKeyRetrieval=false&ssl-mode=VERIFY_CA&ca=" + ca},
-		{query: "allowPublicKeyRetrieval=false&socket=" + d.server.Socket},
+		{host: "localhost", query: "allowPublicKeyRetrieval=false&socket=" + d.server.Socket},
 		{query: "useSSL=false", fetches: true},
 	} {
 		d.exec(t, "FLUSH PRIVILEGES") // a login that the server has cached needs no key
 		fetched.Store(false)
-		l, err := locker.OpenLocker(t.Context(), url+tt.query, watch)
+		url := "mysql://app:secret@" + cmp.Or(tt.host, d.server.Addr) + "/test?" + tt.query
+		l, err := locker.OpenLocker(t.Context(), url, watch)
 		if err == nil {
 			_, err = l.Acquire(t.Context(), request("k"))
 			check(t, l.Close())

@@ -58,10 +58,11 @@ func startTap(t *testing.T, addr string, beforeReply func()) string {
 }
 
 // A rival takes and releases the key within each round trip, so the command never sees a holder.
+// MariaDB's usual upsert cannot lose such a race. With a binlog of statements, a grant reads before it writes.
 func TestWaitThatLosesEveryRace(t *testing.T) {
 	servertest.Long(t)
 	t.Parallel()
-	server := servertest.MariaDB(t, servertest.MariaDBOptions{})
+	server := servertest.MariaDB(t, servertest.MariaDBOptions{Args: []string{"--log-bin=log", "--binlog-format=STATEMENT", "--server-id=1"}})
 	rival, err := locker.Open(t.Context(), server.URL, locker.WithNoWait())
 	servertest.Must(t, err)
 	defer rival.Close()

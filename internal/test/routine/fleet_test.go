@@ -106,11 +106,13 @@ func (f *fleet) start(t *testing.T, i int) error {
 	if err != nil {
 		return err
 	}
-	t.Cleanup(func() { _ = client.Close() }) // it may fail to release the locks that were lost
+	t.Cleanup(func() { _ = client.Close() })
 	for n := range locksPerClient {
 		if f.locks[i][n], err = client.Acquire(t.Context(), fmt.Sprint("fleet/", i, "/", n)); err != nil {
 			return err
 		}
+		// Close would wait for a lock that is not released. The lock may be lost by then.
+		t.Cleanup(func() { _ = f.locks[i][n].Release(t.Context()) })
 		time.Sleep(5 * time.Second / locksPerClient)
 	}
 	return nil

@@ -33,7 +33,8 @@ type shard[T any] struct {
 	retrying int           // how many of them are retries
 	budget   int           // how many more retries may be sent without a reply
 
-	latency         time.Duration // what the next reply is expected to take
+	latency         time.Duration // how long the next reply may well take
+	latestLatency   time.Duration // what the latest reply took; at most latency
 	roundTrip       time.Duration // the quickest reply since no request was in flight
 	lastReply       time.Time     // when the server last replied
 	silentSince     time.Time     // there has been neither a reply nor a probe since
@@ -98,8 +99,9 @@ func (sh *shard[T]) sample() *Entry[T] {
 func (sh *shard[T]) tooLate(e *Entry[T], now time.Time) bool {
 	ready := sh.fresh.Len() + sh.retries.Len()
 	room := (sh.limit - len(sh.running)) * sh.batch.size
-	// The estimate is padded by a quarter, and by half the tolerance in case it is near zero.
-	needed := sh.latency*5/4 + e.term.tolerance()/2
+	// The latest reply is the estimate, because sh.latency stays high after a pause, and would give up the
+	// most urgent leases. It is padded by a quarter, and by half the tolerance in case it is near zero.
+	needed := sh.latestLatency*5/4 + e.term.tolerance()/2
 	left := e.term.Deadline.Sub(now)
 	return ready > room && left < needed
 }
@@ -171,6 +173,7 @@ func (sh *shard[T]) learnFromReply(r *Request[T], ownDelay time.Duration, now ti
 	measured := min(took, r.maxLatency)
 	decayed := sh.latency * 7 / 8
 	sh.latency = max(measured, decayed)
+	sh.latestLatency = measured
 	sh.roundTrip = min(sh.roundTrip, took)
 
 	next := sh.first()

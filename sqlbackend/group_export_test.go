@@ -1,6 +1,7 @@
 package sqlbackend
 
 import (
+	"context"
 	"io"
 	"sync/atomic"
 	"time"
@@ -46,6 +47,18 @@ func (b *Backend) ActBusy() {
 	b.store.releaseGroups.Rig().MustWait = always
 	b.store.readGroups.Rig().MustWait = always
 	b.store.insertGroups.Rig().MustWait = always
+}
+
+// DelayRenewalGroups keeps groups of renewals from taking a connection until resume is called.
+func (b *Backend) DelayRenewalGroups() (resume func()) {
+	resumed := make(chan struct{})
+	b.store.renewalGroups.Rig().Await = func(ctx context.Context) {
+		select {
+		case <-resumed:
+		case <-ctx.Done():
+		}
+	}
+	return func() { close(resumed) }
 }
 
 // AfterSharedInsert calls f before a group of inserts gives its members their results. It must be called

@@ -19,6 +19,7 @@ import (
 func TestRenewalGroups(t *testing.T) {
 	each(t, allServers, func(t *testing.T, d database) {
 		t.Run("OwnResults", d.testRenewalsGetTheirOwnResults)
+		t.Run("IdleConnection", d.testRenewalsShareAnIdleConnection)
 		t.Run("FirstLogin", d.testRenewalStartsTheFirstLogin)
 		t.Run("LateLogin", d.testRenewalsLogInNearTheDeadline)
 		t.Run("SilentLogin", d.testRenewalDoesNotDependOnItsLogin)
@@ -96,6 +97,26 @@ func (d database) testRenewalsGetTheirOwnResults(t *testing.T) {
 	}
 	if got := shared.Renewals.Load(); got != 4 {
 		t.Errorf("%d renewals shared a statement, want 4", got)
+	}
+}
+
+// Of several renewals that see one idle connection, all but the first would otherwise log in, or queue singly.
+func (d database) testRenewalsShareAnIdleConnection(t *testing.T) {
+	b := open(t, d.url, locker.Config{})
+	var shared sqlbackend.GroupCounts
+	b.CountGroups(&shared)
+	lease := acquire(t, b, t.Name())
+	servertest.Eventually(t, "a connection is idle", func() bool { return b.DB().Stats().Idle > 0 })
+	t.Cleanup(b.BeginLogin())
+	resume := b.DelayRenewalGroups()
+	first := startRenewal(t.Context(), b, lease, time.Minute)
+	second := startRenewal(t.Context(), b, lease, time.Minute)
+	awaitGathered(t, b, 2)
+	resume()
+	check(t, servertest.Receive(t, first))
+	check(t, servertest.Receive(t, second))
+	if got := shared.Renewals.Load(); got != 2 {
+		t.Errorf("%d renewals shared a statement, want 2", got)
 	}
 }
 

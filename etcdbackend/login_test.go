@@ -72,6 +72,38 @@ func TestStreamsShareALogin(t *testing.T) {
 	}, usualCost)
 }
 
+// A member that has restarted refuses a token which the others still accept. So a hedge succeeds while the
+// first copy logs in. Unless that login finishes, every later request to the member starts another.
+func TestLoginOutlivesTheRequestThatAHedgeHasAnswered(t *testing.T) {
+	t.Parallel()
+	f := private(t)
+	f.enableAuth()
+	var refuseNext, refused atomic.Bool
+	answered, login := make(chan struct{}), make(chan error, 1)
+	restartedMember := func(
+		ctx context.Context, method string, req, reply any, conn *grpc.ClientConn, send grpc.UnaryInvoker, opts ...grpc.CallOption,
+	) error {
+		if refuseNext.Swap(false) {
+			refused.Store(true)
+			return rpctypes.ErrGRPCInvalidAuthToken
+		}
+		if method != pb.Auth_Authenticate_FullMethodName || !refused.Swap(false) {
+			return send(ctx, method, req, reply, conn, opts...)
+		}
+		<-answered
+		err := send(ctx, method, req, reply, conn, opts...)
+		login <- err
+		return err
+	}
+	b := f.dialAsWriter(grpc.WithChainUnaryInterceptor(restartedMember))
+	for range 2 { // the first must leave room for the second
+		refuseNext.Store(true)
+		must(t, errOf(b.Inspect(t.Context(), "k")))
+		answered <- struct{}{}
+		must(t, servertest.Receive(t, login))
+	}
+}
+
 func TestDeniedRenewalsLogInOnce(t *testing.T) {
 	withPassword(t, func(f *fixture, b *etcdbackend.Backend) {
 		t := f.t

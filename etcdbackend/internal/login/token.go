@@ -74,6 +74,9 @@ func (t *Token) Replace(ctx context.Context) error {
 	return t.logins.do(ctx).err
 }
 
+// EachLogsIn implements [rpc.Token].
+func (t *Token) EachLogsIn() bool { return t.eachLogsIn }
+
 // Doubt implements [rpc.Token].
 func (t *Token) Doubt() {
 	if t.eachLogsIn {

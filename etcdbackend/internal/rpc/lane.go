@@ -153,6 +153,7 @@ func (l *Lane) admit(ctx context.Context, places int64) *flight {
 	f.finish = func() {
 		f.cancel()
 		f.keepPlaces(0)
+		c.spared.CompareAndSwap(f, nil)
 		leave()
 	}
 	f.users.Store(1)
@@ -180,7 +181,7 @@ func (f *flight) release() {
 	}
 }
 
-// start runs one copy of the request. The first definite result cancels the other copies.
+// start runs one copy of the request. The first definite result cancels the other copies; but see spare.
 func (f *flight) start(hedge bool, run func(context.Context) error) {
 	f.users.Add(1)
 	go func() {
@@ -195,12 +196,29 @@ func (f *flight) start(hedge bool, run func(context.Context) error) {
 		if answered(err) {
 			c.Responding()
 		}
-		if transient(err) {
+		switch {
+		case transient(err):
 			pace.Sleep(f.ctx, coolDown)
-		} else {
+		case hedge && f.spare():
+		default:
 			f.cancel()
 		}
 	}()
+}
+
+// spare reports whether the copies that a hedge has overtaken may run on, and if so frees their places.
+//
+// A copy can be slow because its member has restarted and refused the token, so that the client library is
+// logging in. The other members still accept that token. If each such login were canceled, the token would
+// never be replaced, and the server would check ever more passwords. One login is enough, so a Conn spares
+// one flight at a time.
+func (f *flight) spare() bool {
+	c := f.lane.conn
+	if !c.Token.EachLogsIn() || !c.spared.CompareAndSwap(nil, f) {
+		return false
+	}
+	f.keepPlaces(0)
+	return true
 }
 
 // answered reports whether a copy's result shows a member that works: a reply, or a final refusal.

@@ -79,7 +79,8 @@ func TestLoginOutlivesTheRequestThatAHedgeHasAnswered(t *testing.T) {
 	f := private(t)
 	f.enableAuth()
 	var refuseNext, refused atomic.Bool
-	answered, login := make(chan struct{}), make(chan error, 1)
+	var replyTime atomic.Int64
+	resume, login := make(chan struct{}), make(chan error, 1)
 	restartedMember := func(
 		ctx context.Context, method string, req, reply any, conn *grpc.ClientConn, send grpc.UnaryInvoker, opts ...grpc.CallOption,
 	) error {
@@ -88,18 +89,21 @@ func TestLoginOutlivesTheRequestThatAHedgeHasAnswered(t *testing.T) {
 			return rpctypes.ErrGRPCInvalidAuthToken
 		}
 		if method != pb.Auth_Authenticate_FullMethodName || !refused.Swap(false) {
+			time.Sleep(time.Duration(replyTime.Load()))
 			return send(ctx, method, req, reply, conn, opts...)
 		}
-		<-answered
+		<-resume
 		err := send(ctx, method, req, reply, conn, opts...)
 		login <- err
 		return err
 	}
 	b := f.dialAsWriter(grpc.WithChainUnaryInterceptor(restartedMember))
-	for range 2 { // the first must leave room for the second
+	for _, reply := range []time.Duration{0, 400 * time.Millisecond} { // the second allows for two hedges
+		replyTime.Store(int64(reply))
 		refuseNext.Store(true)
 		must(t, errOf(b.Inspect(t.Context(), "k")))
-		answered <- struct{}{}
+		time.Sleep(reply) // until the last hedge has its reply too
+		resume <- struct{}{}
 		must(t, servertest.Receive(t, login))
 	}
 }

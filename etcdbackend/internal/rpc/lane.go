@@ -41,7 +41,7 @@ func (c *Conn) newLane(width int64) *Lane {
 	return &Lane{conn: c, width: width, places: semaphore.NewWeighted(width), hedges: make(chan struct{}, hedgeBudget)}
 }
 
-// Drain waits until no request is in flight or ctx ends. It is for a lane that gets no more requests.
+// Drain waits until no request has a place or ctx ends. It is for a lane that gets no more requests.
 func (l *Lane) Drain(ctx context.Context) { _ = l.places.Acquire(ctx, l.width) }
 
 // An Attempt sends one copy of a request. It may run concurrently with itself, and after the call
@@ -212,13 +212,15 @@ func (f *flight) start(hedge bool, run func(context.Context) error) {
 // logging in. The other members still accept that token. If each such login were canceled, the token would
 // never be replaced, and the server would check ever more passwords. One login is enough, so a Conn spares
 // one flight at a time.
+//
+// After the login, the library sends the copy again. [Result.Copies] has counted it as one that may still
+// be applied, like any copy that is canceled.
 func (f *flight) spare() bool {
 	c := f.lane.conn
-	if !c.Token.EachLogsIn() || !c.spared.CompareAndSwap(nil, f) {
-		return false
+	if c.Token.EachLogsIn() && c.spared.CompareAndSwap(nil, f) {
+		f.keepPlaces(0)
 	}
-	f.keepPlaces(0)
-	return true
+	return c.spared.Load() == f // also for a second hedge
 }
 
 // answered reports whether a copy's result shows a member that works: a reply, or a final refusal.

@@ -25,7 +25,7 @@ const (
 // paused, so it gets all of outage.Pause, whatever the driver's limit. That also backs up a limit
 // that does not cover the handshake.
 func (p *Pool) connect(ctx context.Context) (*sql.Conn, error) {
-	defer p.beginConnecting()()
+	defer p.beginConnecting(p.db.Stats().Idle)()
 	ctx, cancel := context.WithTimeout(ctx, outage.Pause)
 	defer cancel()
 	for {

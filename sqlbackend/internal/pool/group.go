@@ -35,7 +35,7 @@ var (
 // Rules says when and how one kind of statement is shared.
 type Rules[Request, Reply any] struct {
 	Priority Priority
-	// MustWait reports whether a statement would have to wait for a connection, and should do so in a group.
+	// MustWait reports whether a statement may have to wait for a connection, and should do so in a group.
 	MustWait func() bool
 	// Await delays a new group, which gathers members meanwhile. It may be nil.
 	Await func(context.Context)
@@ -53,7 +53,7 @@ type Rules[Request, Reply any] struct {
 //
 //	gathering ──connection──► sealed and sent ──reply or error──► done ──undo──► settled
 //
-// A group gathers members only while it waits for a connection, as each of them would have had to. It
+// A group gathers members only while it waits for a connection, so sharing costs them no time. It
 // is sent once, and takes one place in the pool.
 type Grouper[Request, Reply any] struct {
 	pool  *Pool

@@ -31,7 +31,7 @@ func (r Rig) TakePlace() (free func()) {
 }
 
 // BeginLogin pretends that a login is under way until end is called.
-func (r Rig) BeginLogin() (end func()) { return r.pool.beginConnecting() }
+func (r Rig) BeginLogin() (end func()) { return r.pool.beginConnecting(0) }
 
 // Waiting returns the number of statements that wait for a place.
 func (r Rig) Waiting() (n int) {

@@ -132,9 +132,11 @@ func (s *scene) judge(what string, err error) error {
 // holdTwo acquires s.neighbor and one more lock, which it returns.
 func (s *scene) holdTwo() (*locker.Lock, error) {
 	s.neighbor = s.keys + "neighbor"
-	if _, err := s.client.Acquire(s.ctx, s.neighbor); err != nil {
+	neighbor, err := s.client.Acquire(s.ctx, s.neighbor)
+	if err != nil {
 		return nil, err
 	}
+	s.t.Cleanup(func() { _ = neighbor.Release(s.ctx) }) // or Close would wait for it; it may be lost by then
 	return s.client.Acquire(s.ctx, s.keys+"held")
 }
 

@@ -40,6 +40,7 @@ func AcquireRenewed(ctx context.Context, client *locker.Client, key string, ttl 
 
 // Lock returns the current lock. Cancel an elector when the lock's context ends, or it leads on after a loss,
 // until its own deadline. A Renew with a new TTL replaces the lock, and so ends that context too.
+// Until that Renew returns, Lock returns the ended lock.
 func (l *RenewedLock) Lock() *locker.Lock { return l.lock.Load() }
 
 func (l *RenewedLock) options(ttl time.Duration) []locker.Option {

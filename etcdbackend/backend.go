@@ -124,7 +124,7 @@ func newBackend(ctx context.Context, client *clientv3.Client, opts Options, clk 
 		gate:    gate,
 		token:   token,
 		conn:    conn,
-		leases:  lease.NewPool(pb.NewLeaseClient(client.ActiveConnection()), token, conn, clk),
+		leases:  lease.NewPool(pb.NewLeaseClient(token.Conn()), token, conn, clk),
 		queues:  queue.NewStore(client, conn, cmp.Or(strings.Clone(opts.Prefix), DefaultPrefix)),
 		watcher: watch.New(client),
 	}

@@ -49,10 +49,11 @@ func (f *fixture) revokeTokens() {
 
 func (f *fixture) logins() int { return servertest.EtcdLogins(f.t, f.server) }
 
-// Streams share a login if they are refused while it runs. So it must take its usual time here: at the other
-// tests' cost, several logins fit between the first refusal and the last.
+// usualCost gives a login its usual time. Requests share one if they are refused while it runs, and at the
+// other tests' cost, several logins fit between the first refusal and the last.
+const usualCost = "--bcrypt-cost=10"
+
 func TestStreamsShareALogin(t *testing.T) {
-	const usualCost = "--bcrypt-cost=10"
 	withPassword(t, func(f *fixture, b *etcdbackend.Backend) {
 		leases := slices.Repeat(acquireMany(f.t, b, 16), 4) // many streams, and one read
 		renew := func() (logins int) {
@@ -68,6 +69,18 @@ func TestStreamsShareALogin(t *testing.T) {
 		f.revokeTokens()
 		if n := renew(); n == 0 || n > 3 {
 			f.t.Errorf("a revoked token took %d logins, want 1 to 3", n)
+		}
+	}, usualCost)
+}
+
+// After an election, a Client grants and revokes many leases at once.
+func TestGrantsShareALogin(t *testing.T) {
+	withPassword(t, func(f *fixture, b *etcdbackend.Backend) {
+		f.revokeTokens()
+		before := f.logins()
+		acquireMany(f.t, b, 50)
+		if n := f.logins() - before; n > 3 {
+			f.t.Errorf("50 calls took %d logins, want at most 3", n)
 		}
 	}, usualCost)
 }

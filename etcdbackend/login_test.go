@@ -85,6 +85,20 @@ func TestGrantsShareALogin(t *testing.T) {
 	}, usualCost)
 }
 
+func TestCloseRevokesLeasesWithARefusedToken(t *testing.T) {
+	withPassword(t, func(f *fixture, b *etcdbackend.Backend) {
+		t := f.t
+		must(t, b.Release(t.Context(), acquire(t, b, try("k")))) // its lease is kept for reuse
+		f.revokeTokens()
+		must(t, b.Close())
+		resp, err := f.admin.Leases(t.Context())
+		must(t, err)
+		if len(resp.Leases) != 0 {
+			t.Errorf("Close has left %d leases", len(resp.Leases))
+		}
+	})
+}
+
 // A member that has restarted refuses a token which the others still accept. So a hedge succeeds while the
 // first copy logs in. Unless that login finishes, every later request to the member starts another.
 func TestLoginOutlivesTheRequestThatAHedgeHasAnswered(t *testing.T) {

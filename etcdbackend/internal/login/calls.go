@@ -2,19 +2,21 @@ package login
 
 import (
 	"context"
+	"errors"
 	"slices"
 
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
 	"google.golang.org/grpc"
 
+	"github.com/locker/locker"
 	"github.com/locker/locker/etcdbackend/internal/rpc"
 )
 
 // Conn returns the client's connection. Calls on it share a login if their token is refused, even on the
 // application's client.
 //
-// Transactions cannot use it, because the application may have wrapped the client's KV. But they wait for
-// that login, instead of each making its own.
+// Transactions cannot use it, because the application may have wrapped the client's KV. But those that
+// have not been sent yet wait for that login.
 func (t *Token) Conn() grpc.ClientConnInterface {
 	if !t.eachLogsIn {
 		return t.client.ActiveConnection()
@@ -38,10 +40,11 @@ func (c sharingConn) Invoke(ctx context.Context, method string, req, reply any, 
 		}
 	})
 	err := c.ClientConn.Invoke(untilRefused, method, req, reply, append(slices.Clip(opts), cancelIfRefused)...)
-	if !rpc.StaleToken(context.Cause(untilRefused)) {
+	if err == nil || !rpc.StaleToken(context.Cause(untilRefused)) {
 		return err
 	}
-	if err := c.token.Replace(ctx); err != nil {
+	// Close revokes leases after it has ended the Token's logins. The library then logs in.
+	if err := c.token.Replace(ctx); err != nil && !errors.Is(err, locker.ErrClosed) {
 		return err
 	}
 	return c.ClientConn.Invoke(ctx, method, req, reply, opts...)

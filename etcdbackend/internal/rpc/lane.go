@@ -199,7 +199,7 @@ func (f *flight) start(hedge bool, run func(context.Context) error) {
 		switch {
 		case transient(err):
 			pace.Sleep(f.ctx, coolDown)
-		case hedge && f.spare():
+		case hedge && f.spare(): // the other copies run on
 		default:
 			f.cancel()
 		}

@@ -75,13 +75,13 @@ test-all: ## long tier: run everything, with the race detector
 
 # Only a package whose tests import servertest can have more to run than make test has.
 TIERED = $(shell go list -f '{{.ImportPath}} {{.TestImports}} {{.XTestImports}}' ./... | awk '/internal\/test\/servertest/ { print $$1 }')
-# Packages run two at a time, with their own kind: tests on a fake clock keep a processor busy but do not mind delays,
-# and tests on servers mostly wait. Those that build programs or keep both processors busy run alone.
-FAKE_CLOCK := ./job ./conformance/internal/mutation ./internal/test/client
+# Packages run one at a time, because on two cores a neighbor can delay a renewal past a test's short TTL.
+# Those on a fake clock do not mind delays, and run in pairs.
+FAKE_CLOCK := ./job ./conformance/internal/mutation ./internal/test/client ./internal/renewal
 ON_KUBERNETES := ./kubebackend ./internal/command ./internal/test/torture
-ALONE := ./redisbackend ./sqlbackend ./internal/test/compat ./internal/test/routine $(ON_KUBERNETES)
+IN_OWN_PARTS := ./redisbackend ./sqlbackend ./internal/test/compat ./internal/test/routine $(ON_KUBERNETES)
 import_paths = $(patsubst ./%,github.com/locker/locker/%,$(1))
-WAITING = $(filter-out $(call import_paths,$(FAKE_CLOCK) $(ALONE)),$(TIERED))
+OTHERS = $(filter-out $(call import_paths,$(FAKE_CLOCK) $(IN_OWN_PARTS)),$(TIERED))
 # The command's tests of signals and terminals run again with the supervisor that macOS gets.
 SIGNAL_FILES := $(patsubst %,internal/command/%_test.go,background group jobs run suspend terminal tree workers)
 SIGNAL_TESTS = TestStoppedJobIsUnfinished|$(shell grep -ho '^func Test[A-Za-z0-9]*' $(SIGNAL_FILES) | cut -d ' ' -f 2 | paste -sd '|' -)
@@ -101,7 +101,7 @@ test-long: setup bin/etcd-old bin/kube-apiserver ## run the long tier of the roo
 endif
 
 test-long-others: setup
-	$(REST_OF_TESTS) -p 2 $(or $(WAITING),./...)
+	$(REST_OF_TESTS) $(or $(OTHERS),./...)
 	$(REST_OF_TESTS) -p 2 $(FAKE_CLOCK)
 	$(LONG_TEST) -tags locker_portable ./filebackend ./internal/clock
 

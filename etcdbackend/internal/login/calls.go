@@ -43,7 +43,7 @@ func (c sharingConn) Invoke(ctx context.Context, method string, req, reply any, 
 	if err == nil || !rpc.StaleToken(context.Cause(untilRefused)) {
 		return err
 	}
-	// Close revokes leases after it has ended the Token's logins. The library then logs in.
+	// Close revokes leases after it has ended the Token's logins. The client library then logs in by itself.
 	if err := c.token.Replace(ctx); err != nil && !errors.Is(err, locker.ErrClosed) {
 		return err
 	}
